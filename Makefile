@@ -249,6 +249,7 @@ check: venv ## lint, formatting, types, import contracts
 	$(BIN)/ruff check .
 	$(BIN)/ruff check --preview --select SLF001,PLC2701 --ignore-noqa operator hack docs  # no private name, whatever a noqa says
 	$(BIN)/ruff format --check .
+	$(BIN)/python -m hack.assignments operator tests hack docs *.py
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 

@@ -68,7 +68,8 @@ def commands(page: Path, heading: str, programs: str = "helm|kubectl|make") -> l
 
 def difference(shown: str, printed: str) -> str | None:
     """Return how an output differs from the page, ignoring numbers and white space, or None if it matches."""
-    wanted, present = _lines(shown), _lines(printed)
+    wanted = _lines(shown)
+    present = _lines(printed)
     return None if _match(wanted, present) else f"the page shows:\n{shown}\nand this was printed:\n{printed}"
 
 

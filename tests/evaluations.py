@@ -68,7 +68,8 @@ swe_lancer:
 
 
 def fetch(folder: Path) -> Path:
-    cache, pattern = cache_directory() / "evaluations", f"inspect_evals-{VERSION}-*.whl"
+    cache = cache_directory() / "evaluations"
+    pattern = f"inspect_evals-{VERSION}-*.whl"
     if not any(cache.glob(pattern)):
         options = ("--quiet", "--disable-pip-version-check", "--no-deps", "--only-binary=:all:", "--dest", cache)
         subprocess.run([sys.executable, "-m", "pip", "download", *options, f"inspect-evals=={VERSION}"], check=True)
@@ -151,12 +152,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--warnings", action="store_true", help="also print the warnings of each evaluation")
     arguments = parser.parse_args()
-    results, refusals = [], 0
+    results = []
+    refusals = 0
     with tempfile.TemporaryDirectory() as folder, api_server(Path(folder)) as objects:
         allow_privileged(objects)
         root = fetch(Path(folder).resolve())
         for name, paths in configurations(root).items():
-            problems, needs, warnings = Counter[str](), set[str](), set[str]()
+            problems = Counter[str]()
+            needs = set[str]()
+            warnings = set[str]()
             for path in paths:
                 try:
                     dry_run(objects, plan := plan_for(path))

@@ -12,7 +12,8 @@ MAX_OVERCOMMIT_PERCENT = 400
 
 def excesses(pods: Collection[PodFacts], size: NodeSize) -> list[str]:
     """Return a phrase for each limit that these Pods together exceed on a node of this size."""
-    cpu, memory = cpu_millicores(size.cpu), whole_bytes(size.memory)
+    cpu = cpu_millicores(size.cpu)
+    memory = whole_bytes(size.memory)
     sums = {
         "CPU requests": (sum(pod.requests.cpu_millicores for pod in pods), cpu),
         "memory requests": (sum(pod.requests.memory_bytes for pod in pods), memory),

@@ -60,7 +60,8 @@ def _row(parameter: Any) -> tuple[str, str, str]:
 
 
 def _default(parameter: Any) -> str:
-    shown, value = getattr(parameter, "show_default", True), parameter.default
+    shown = getattr(parameter, "show_default", True)
+    value = parameter.default
     if isinstance(shown, str):
         return shown
     if parameter.required:
@@ -78,7 +79,8 @@ def _facts(parameter: Any) -> str:
     annotation = parameter.type_descriptor.annotation
     if isinstance(annotation, type) and issubclass(annotation, StrEnum):
         facts.append(", ".join(f"`{each.value}`" for each in annotation))
-    low, high = getattr(parameter, "min", None), getattr(parameter, "max", None)
+    low = getattr(parameter, "min", None)
+    high = getattr(parameter, "max", None)
     if low is not None or high is not None:
         facts.append(" to ".join(str(each) for each in (low, high) if each is not None) + ("" if high else " or more"))
     if parameter.envvar:

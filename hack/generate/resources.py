@@ -21,7 +21,8 @@ BOUNDS = {
 def resource(crd: Path) -> str:
     definition = yaml.safe_load(crd.read_text())["spec"]
     version = definition["versions"][0]
-    schema, kind = version["schema"]["openAPIV3Schema"], definition["names"]["kind"]
+    schema = version["schema"]["openAPIV3Schema"]
+    kind = definition["names"]["kind"]
     scope = "in a namespace" if definition["scope"] == "Namespaced" else "in no namespace"
     short = "`, `".join(definition["names"]["shortNames"])
     api_version = f"{definition['group']}/{version['name']}"

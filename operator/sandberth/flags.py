@@ -251,8 +251,10 @@ def read_configmap(
     A flag with an invalid value keeps its value from `last_good`, or else the value chosen at installation.
     `installed_lines` supplies the values chosen at installation if the ConfigMap lacks the annotation that holds them.
     """
-    body, annotations = body or {}, annotations_of(body)
-    installed, ignored = {}, []
+    annotations = annotations_of(body)
+    body = body or {}
+    installed = {}
+    ignored = []
     for line in filter(str.strip, annotations.get(INSTALLED_ANNOTATION, installed_lines).splitlines()):
         key, _, value = (part.strip() for part in line.partition("="))
         if key in KEYS and not _bad_values({key: value}):

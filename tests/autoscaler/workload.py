@@ -15,9 +15,12 @@ from tests.autoscaler.fleet import Fleet
 from tests.integration.support.sandboxes import simulate
 
 BURST = 24
-HIGH_PER_SECOND, HIGH_UNTIL_SECONDS = 1.0, 90
-LOW_PER_SECOND, LOW_UNTIL_SECONDS = 0.2, 220
-SHORTEST_SECONDS, LONGEST_SECONDS = 20, 60
+HIGH_PER_SECOND = 1.0
+HIGH_UNTIL_SECONDS = 90
+LOW_PER_SECOND = 0.2
+LOW_UNTIL_SECONDS = 220
+SHORTEST_SECONDS = 20
+LONGEST_SECONDS = 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +31,8 @@ class Job:
 
 
 def draw_jobs(rng: Random) -> list[Job]:
-    arrivals, seconds = [0.0] * BURST, 0.0
+    arrivals = [0.0] * BURST
+    seconds = 0.0
     while True:
         seconds += rng.expovariate(HIGH_PER_SECOND if seconds < HIGH_UNTIL_SECONDS else LOW_PER_SECOND)
         if seconds >= LOW_UNTIL_SECONDS:

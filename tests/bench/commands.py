@@ -53,7 +53,8 @@ def medians(ours, theirs, pairs, *, in_a_row):
 
 def cases(api, client, single_use, options):
     """Yield each case's name, its two calls, how many pairs to run, and the highest ratio that passes."""
-    fields, folders = {"run_as": "AlwaysRoot"}, count()
+    fields = {"run_as": "AlwaysRoot"}
+    folders = count()
     with client.open(IMAGE, **fields) as box:
         same = single_use.get(box.name)
         yield "true", lambda: box.exec(["true"], check=True), lambda: official_exec(api, box), options.pairs, 0.15

@@ -29,7 +29,8 @@ def fill(folder, count):
 
 def round_trip(program, cluster, sandbox, source):
     """Return the seconds that the upload and the download take, including process start-up."""
-    remote, back = f"{sandbox.name}:/tmp/copy", source.with_name("back")
+    remote = f"{sandbox.name}:/tmp/copy"
+    back = source.with_name("back")
     sandbox.exec(["rm", "-rf", "/tmp/copy"], check=True)
     shutil.rmtree(back, ignore_errors=True)
     seconds = []
@@ -45,11 +46,14 @@ def main():
     parser.add_argument("--name", default="kind", help="the kind cluster")
     parser.add_argument("--pairs", type=int, default=5)
     options = parser.parse_args()
-    cluster, ratios = KindCluster(options.name), []
+    cluster = KindCluster(options.name)
+    ratios = []
     with Client(kubeconfig=cluster.kubeconfig) as client, client.open(IMAGE, memory="1Gi") as sandbox:
         for count in (10, 1_000, 10_000):
             with tempfile.TemporaryDirectory() as folder:
-                source, ours, theirs = Path(folder, "source"), [], []
+                source = Path(folder, "source")
+                ours = []
+                theirs = []
                 fill(source, count)
                 for _ in range(options.pairs):
                     theirs.append(round_trip([cluster.kubectl], cluster, sandbox, source))

@@ -32,7 +32,8 @@ class Verdict:
 
 def verdicts(runs: Medians) -> tuple[Verdict, ...]:
     """Return each measured value with its limit, from the median results for Sandboxes and for plain Pods."""
-    ours, pods = runs["sandbox"], runs["pod"]
+    ours = runs["sandbox"]
+    pods = runs["pod"]
     pod_ms = _cpu_ms(pods, "kube-apiserver", "until_ran")
     patches = ours["requests"]["until_ran"]["by"]["PUT sandboxes/status"]
     early, life = (ours["requests"][span]["by"] for span in ("until_ran", "whole_life"))

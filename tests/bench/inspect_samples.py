@@ -14,7 +14,8 @@ LIMIT = 0.6
 
 def median_seconds(samples: list[dict]) -> tuple[float, float]:
     """Return how long a sample took until the model's first call, and until its last event."""
-    starts, totals = [], []
+    starts = []
+    totals = []
     for sample in samples:
         times = [datetime.fromisoformat(event["timestamp"]) for event in sample["events"]]
         first_call = [event["event"] for event in sample["events"]].index("model")

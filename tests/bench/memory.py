@@ -29,8 +29,12 @@ from sandberth.lab.sim.traces import generate_traces, read_traces
 from tests.bench.gate import Verdict
 from tests.kind.driver import IMAGE, ClusterDriver, a_sandbox, new_namespace
 
-NODE_MIB, EVICTION_MIB, RESERVED, LIMIT = 8192, 100, "512Mi", "8Gi"
-WAITING, LONGEST_SECONDS = 16, 2400
+NODE_MIB = 8192
+EVICTION_MIB = 100
+RESERVED = "512Mi"
+LIMIT = "8Gi"
+WAITING = 16
+LONGEST_SECONDS = 2400
 CONFIG = "/var/lib/kubelet/config.yaml"
 # Uses as many MiB in each second as its arguments say, of which Python itself takes a few.
 PROGRAM = """
@@ -101,10 +105,13 @@ def outcome(body):
 def replay(cluster, kind, traces, options, *, runs, seconds):
     """Return the outcomes after so many ended runs or so many seconds, and the time that it took."""
     reset_workers(cluster, prepared=options.prepared)
-    rng, began, shown = Random(options.seed), time.monotonic(), 0
+    rng = Random(options.seed)
+    began = time.monotonic()
+    shown = 0
     with new_namespace(cluster) as namespace:
         while True:
-            counts, elapsed = Counter(map(outcome, cluster.list(kind, namespace))), time.monotonic() - began
+            counts = Counter(map(outcome, cluster.list(kind, namespace)))
+            elapsed = time.monotonic() - began
             if counts["finished"] + counts["lost"] >= runs or elapsed >= seconds:
                 break
             if numbers := range(counts.total(), counts.total() + WAITING - counts["waiting"]):
@@ -177,7 +184,8 @@ def main():
     parser.add_argument("--runs", type=int, default=60, help="how many must end on each side (default: 60)")
     parser.add_argument("--prepared", action="store_true", help="prepare the nodes as docs/nodes.md describes")
     parser.add_argument("--seed", type=int, default=1)
-    options, progress = parser.parse_args(), PlainProgress(sys.stderr)
+    options = parser.parse_args()
+    progress = PlainProgress(sys.stderr)
     try:
         traces = read_traces(options.traces) if options.traces else generate_traces(Random(options.seed))
     except ValueError as error:

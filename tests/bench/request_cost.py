@@ -125,7 +125,8 @@ class Kind:
         self._made[number] = await self._client.post(self._path(), body)
 
     async def write_status(self, number: int) -> None:
-        made, path = self._made[number], self._path(number, "status")
+        made = self._made[number]
+        path = self._path(number, "status")
         keys = ("name", "namespace", "uid", "resourceVersion")
         metadata = {key: made["metadata"][key] for key in keys}
         if self._whole:
@@ -149,12 +150,14 @@ class Meter:
         return cpu_seconds({SERVER: self._pid})[SERVER] * 1000
 
     async def learn_idle(self) -> None:
-        began, before = time.monotonic(), self.read()
+        began = time.monotonic()
+        before = self.read()
         await asyncio.sleep(IDLE_SECONDS)
         self._idle_ms_a_second = (self.read() - before) / (time.monotonic() - began)
 
     async def ms_each(self, request: Callable[[int], Awaitable[None]], many: int) -> float:
-        began, before = time.monotonic(), self.read()
+        began = time.monotonic()
+        before = self.read()
         await for_each(range(many), request, AT_ONCE)
         return (self.read() - before - self._idle_ms_a_second * (time.monotonic() - began)) / many
 
@@ -211,7 +214,8 @@ def main() -> None:
         sys.exit(f"request_cost: {error}")
     for name, figures in found.items():
         times, sizes = zip(*figures, strict=True)
-        middle_ms, middle_kb = statistics.median(times), statistics.median(sizes)
+        middle_ms = statistics.median(times)
+        middle_kb = statistics.median(sizes)
         print(f"{name:30} {min(times):5.2f} ms minimum, {middle_ms:5.2f} ms median, {middle_kb:5.0f} kB")
 
 

@@ -76,7 +76,10 @@ class Run:
     """Creates, measures and deletes the objects of one contender in one case."""
 
     def __init__(self, cluster: LocalCluster, client: Client, case: str, contender: str) -> None:
-        self._cluster, self._client, self._case, self._contender = cluster, client, case, contender
+        self._cluster = cluster
+        self._client = client
+        self._case = case
+        self._contender = contender
         self._resource = SANDBOXES if contender == SANDBOX_TARGET else PODS
         self._starts: dict[str, Start] = {}
 
@@ -143,7 +146,8 @@ class Run:
         oldest_first = burst.records
         factor = cases.BIG_TO_USUAL
         big = await self._create(burst, Start(usual.image, factor * usual.memory_bytes, factor * usual.cpu_millicores))
-        began, replacements = time.monotonic(), 0
+        began = time.monotonic()
+        replacements = 0
         while (seconds := time.monotonic() - began) < cases.LONGEST_WAIT_SECONDS and big.running is None:
             running = [each for each in oldest_first if each.running is not None]
             if len(oldest_first) - len(running) < MOST_UNSTARTED:
@@ -189,7 +193,8 @@ async def measure_case(
 
 def measure(selected: Sequence[str], seed: int, cleanup: ExitStack) -> Results:
     """Run the selected cases on a new cluster."""
-    display, results = display_for_stderr(), {}
+    display = display_for_stderr()
+    results = {}
     memory = format_bytes(cases.NODE_MEMORY_BYTES)
     plan = ClusterPlan("placement", len(NODES), str(cases.NODE_CPUS), node_memory=memory, seed=seed, scores=True)
     cluster = start_cluster(plan, display, cleanup)

@@ -77,7 +77,8 @@ def new_images(prefix: str, _rng: Random) -> Workload:
 
 def hidden_load(prefix: str, rng: Random) -> Workload:
     """Return 20 starts for each node, on nodes that already use up to 20 times the CPU that one start requests."""
-    start, per_node = Start(f"{prefix}:1"), 20
+    start = Start(f"{prefix}:1")
+    per_node = 20
     most_cores = per_node * start.requested_millicores / 1000
     hidden = background_millicores(len(NODES), 0, most_cores, rng.getrandbits(32))
     return Workload([start] * (per_node * len(NODES)), _on_all_nodes(start.image), hidden)
@@ -89,7 +90,8 @@ def hidden_load_high_alpha(prefix: str, rng: Random) -> Workload:
 
 def busy_node(prefix: str, _rng: Random) -> Workload:
     """Return equal starts on idle nodes, and one node that uses 95 % of its CPU without any request."""
-    start, hidden = Start(f"{prefix}:1"), dict.fromkeys(NODES, 0) | {BUSY_NODE: 950 * NODE_CPUS}
+    start = Start(f"{prefix}:1")
+    hidden = dict.fromkeys(NODES, 0) | {BUSY_NODE: 950 * NODE_CPUS}
     return Workload([start] * STARTS, _on_all_nodes(start.image), hidden)
 
 
@@ -101,12 +103,14 @@ def full_nodes(prefix: str, _rng: Random) -> Workload:
 
 def mixed_memory(prefix: str, rng: Random) -> Workload:
     """Return starts of 512Mi to 8Gi, which together need about half of the nodes' memory."""
-    image, sizes = f"{prefix}:1", (GIB // 2, GIB, 2 * GIB, 4 * GIB, 8 * GIB)
+    image = f"{prefix}:1"
+    sizes = (GIB // 2, GIB, 2 * GIB, 4 * GIB, 8 * GIB)
     return Workload([Start(image, rng.choice(sizes)) for _ in range(STARTS)], _on_all_nodes(image))
 
 
 def mixed_cpu(prefix: str, rng: Random) -> Workload:
-    image, sizes = f"{prefix}:1", (500, 1000, 2000, 4000, 8000)
+    image = f"{prefix}:1"
+    sizes = (500, 1000, 2000, 4000, 8000)
     return Workload([Start(image, 2 * GIB, rng.choice(sizes)) for _ in range(STARTS)], _on_all_nodes(image))
 
 
@@ -150,7 +154,8 @@ def placement_figures(workload: Workload, nodes: Sequence[str]) -> dict[str, flo
     """
     placed = list(zip(workload.starts, nodes, strict=True))
     misses = [(node, start.image) for start, node in placed if start.image not in workload.listed.get(node, ())]
-    memory, load = Counter[str](), Counter(workload.hidden_millicores)
+    memory = Counter[str]()
+    load = Counter(workload.hidden_millicores)
     for start, node in placed:
         memory[node] += start.memory_bytes
         load[node] += start.requested_millicores
@@ -174,7 +179,9 @@ def bindings_while_free(changes: Iterable[tuple[str, int]]) -> dict[str, int]:
     All nodes are full at first. A change is a node with -1 for a Pod that is gone, or with +1 for a Pod that is bound.
     Counting bindings instead of seconds keeps a slow machine from looking like idle room.
     """
-    free, passed_over, most = Counter[str](), Counter[str](), dict.fromkeys(NODES, 0)
+    free = Counter[str]()
+    passed_over = Counter[str]()
+    most = dict.fromkeys(NODES, 0)
     for node, change in changes:
         free[node] -= change
         if change > 0:

@@ -12,7 +12,9 @@ from tests.bench.gate import Verdict
 # The figures of a replay, by workload and memory size.
 Replays = Mapping[str, Mapping[str, Mapping[str, Any]]]
 
-USUAL, TRIPLE, IDLE = "coding agents", "three times the use", "three times the use, idle for 45 s"
+USUAL = "coding agents"
+TRIPLE = "three times the use"
+IDLE = "three times the use, idle for 45 s"
 _TRIPLE = MemorySettings(memory_sizes("512Mi-8Gi"), scale=3)
 WORKLOADS = {
     USUAL: MemorySettings(memory_sizes("512Mi,2Gi,512Mi-4Gi")),
@@ -40,14 +42,16 @@ def table(replays: Replays) -> str:
 def verdicts(replays: Replays) -> Iterator[Verdict]:
     if not replays:
         return
-    usual, triple = replays[USUAL]["512Mi-4Gi"], replays[TRIPLE]["512Mi-8Gi"]
+    usual = replays[USUAL]["512Mi-4Gi"]
+    triple = replays[TRIPLE]["512Mi-8Gi"]
     gain = usual["finished"] / replays[USUAL]["2Gi"]["finished"]
     yield Verdict(f"{USUAL}, 512Mi-4Gi: finished, relative to 2Gi", gain, 3.5, at_least=True)
     yield Verdict(f"{USUAL}, 512Mi-4Gi: killed or evicted", usual["killed"] + usual["evicted"], 0)
     gain = triple["finished"] / replays[TRIPLE]["6Gi"]["finished"]
     yield Verdict(f"{TRIPLE}, 512Mi-8Gi: finished, relative to 6Gi", gain, 5, at_least=True)
     for name in (TRIPLE, IDLE):
-        ours, by_requests = replays[name]["512Mi-8Gi"], replays[f"{name}, no ceiling"]["512Mi-8Gi"]
+        ours = replays[name]["512Mi-8Gi"]
+        by_requests = replays[f"{name}, no ceiling"]["512Mi-8Gi"]
         yield Verdict(f"{name}: percent evicted", ours["evicted_percent"], 3)
         gain = ours["finished"] / by_requests["finished"]
         yield Verdict(f"{name}: finished, relative to no ceiling", gain, 0.9, at_least=True)

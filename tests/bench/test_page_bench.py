@@ -100,6 +100,7 @@ def test_speed_of_sampling_node_load_for_the_dashboard_history(benchmark: Any, f
 
 def test_speed_of_adding_a_placement_decision_to_the_dashboard_log(benchmark: Any) -> None:
     """The operator adds every placement decision to this log, even if the dashboard is disabled."""
-    decisions, decision = DecisionLog(), Decision()
+    decisions = DecisionLog()
+    decision = Decision()
 
     benchmark(lambda: decisions.add("team", "box", decision, ""))

@@ -72,7 +72,8 @@ def test_speed_of_placing_one_sandbox_if_one_node_in_a_hundred_is_eligible(
 @pytest.mark.parametrize("node_count", [10, 1_000, 10_000])
 def test_speed_of_placing_100_sandboxes_with_a_target_load(benchmark: Benchmark, node_count: int) -> None:
     """Compare the means, because a large cluster orders its nodes only now and then."""
-    fleet, rng = a_loaded_fleet(node_count, labelled=0), Random(0)
+    fleet = a_loaded_fleet(node_count, labelled=0)
+    rng = Random(0)
     requirements = some_requirements(divides_cpu=True)
     parameters = replace(parameters_of(Sampler.UNIFORM), target_load_percent=75)
 
@@ -89,7 +90,8 @@ def test_speed_of_placing_one_sandbox_if_all_nodes_are_compared(benchmark: Bench
 
 @pytest.mark.parametrize("image_locality", [False, True])
 def test_speed_of_placing_one_sandbox_on_1000_nodes_that_have_50_images_each(benchmark, image_locality):
-    fleet, rng = a_loaded_fleet(1_000, labelled=0), Random(0)
+    fleet = a_loaded_fleet(1_000, labelled=0)
+    rng = Random(0)
     for number in range(1_000):
         fleet.images.set_listed(f"n{number}", {f"image-{each}": 2 * 10**9 for each in rng.sample(range(5_000), 50)})
     every = cycle(replace(some_requirements(divides_cpu=True), images=(f"image-{each}",)) for each in range(5_000))
@@ -114,7 +116,8 @@ def test_speed_of_placing_one_sandbox_on_idle_or_busy_nodes(benchmark, node_coun
 @pytest.mark.parametrize("waiting", [0, 1_000])
 def test_speed_of_a_reconcile_beside_sandboxes_that_wait_for_other_nodes(benchmark, waiting):
     with asyncio.Runner() as runner:
-        harness, numbers = Harness(a_loaded_fleet(100, labelled=0)), count()
+        harness = Harness(a_loaded_fleet(100, labelled=0))
+        numbers = count()
         for number in range(waiting):
             runner.run(harness.step(harness.apply(f"w{number}", placement={"nodeSelector": {"no": str(number)}})))
 

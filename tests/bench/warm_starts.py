@@ -111,7 +111,8 @@ class Starts:
 
     async def bursts(self, target: Target, size: int, rounds: int) -> list[Start]:
         """Start `size` Sandboxes at once, each round on an idle node with a full pool."""
-        pool, starts = self._pool(target, size), []
+        pool = self._pool(target, size)
+        starts = []
         async with pool.filled(QuietDisplay()):
             for _ in range(rounds):
                 await pool.until_full()
@@ -174,7 +175,8 @@ class Starts:
         start = Start(record.name, time.time() - (burst.now() - record.submitted), problem=record.error)
         while not start.problem:
             status = self._status(record)
-            start.warm, start.node = bool(status.get("placement", {}).get("pool")), status.get("nodeName", "")
+            start.warm = bool(status.get("placement", {}).get("pool"))
+            start.node = status.get("nodeName", "")
             try:
                 log = await self._log(status.get("podName") or start.name)
             except SandberthError as error:
@@ -229,7 +231,8 @@ async def measure(starts: Starts, node: str, given: argparse.Namespace) -> bool:
 
 
 async def run(kubeconfig: Path, node: str, given: argparse.Namespace) -> bool:
-    namespace, targets = f"warm-starts-{os.getpid()}", [a_target(GREETING)]
+    namespace = f"warm-starts-{os.getpid()}"
+    targets = [a_target(GREETING)]
     async with Client(cluster_access(kubeconfig), timeout_seconds=60) as client:
         await prepare(client, namespace, targets, clean=False)
         try:

@@ -29,7 +29,8 @@ from tests.bench.request_cost import SERVER, SPEC, STATUS, Meter, crd_of
 
 NODES = 100
 # PLACEMENTS is the operator's limit on concurrent Pod creations, and STATUSES is its limit on concurrent status writes.
-PLACEMENTS, STATUSES = 48, 24
+PLACEMENTS = 48
+STATUSES = 24
 REQUESTS = {"requests": {"cpu": "1", "memory": "1Gi"}}
 POD = {"containers": [{"name": "main", "image": "registry.k8s.io/pause:3.10", "resources": REQUESTS}]}
 LONGEST_SECONDS = 300
@@ -89,9 +90,13 @@ class StandIn:
 
     def __init__(self, burst: Burst, variant: Variant, tasks: asyncio.TaskGroup) -> None:
         self.status_seconds: list[float] = []
-        self._burst, self._variant, self._tasks = burst, variant, tasks
-        self._client, self._namespace = burst.watches.client, burst.watches.namespace
-        self._placements, self._statuses = asyncio.Semaphore(PLACEMENTS), asyncio.Semaphore(STATUSES)
+        self._burst = burst
+        self._variant = variant
+        self._tasks = tasks
+        self._client = burst.watches.client
+        self._namespace = burst.watches.namespace
+        self._placements = asyncio.Semaphore(PLACEMENTS)
+        self._statuses = asyncio.Semaphore(STATUSES)
         self._created: set[str] = set()
         self._running: set[str] = set()
         burst.recorder.listeners.append(self._changed)

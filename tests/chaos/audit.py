@@ -121,7 +121,8 @@ async def _restore_readiness(env: Environment) -> None:
 
 def report(env: Environment, findings: Iterable[Finding]) -> str:
     """Return the findings as text, with the timelines of the first few affected Sandboxes and the injected faults."""
-    lines, shown = [], set[str]()
+    lines = []
+    shown = set[str]()
     logs = env.folder / "cluster"
     shutil.copytree(env.cluster.directory / "logs", logs, dirs_exist_ok=True)
     deletions = deletions_in(logs / "audit.log")
@@ -149,7 +150,9 @@ def _one_pod_each(env: Environment, now: Inventory) -> Iterable[Finding]:
         if uid not in uids:
             yield Finding(f"Sandbox {name} is gone, and nobody deleted it", uid)
     for sandbox in now.sandboxes:
-        uid, name, status = sandbox["metadata"]["uid"], sandbox["metadata"]["name"], sandbox.get("status") or {}
+        uid = sandbox["metadata"]["uid"]
+        name = sandbox["metadata"]["name"]
+        status = sandbox.get("status") or {}
         live = [pod for pod in owned[uid] if not pod.terminal]
         phase = status.get("phase")
         if name not in env.load.present:
@@ -183,7 +186,8 @@ def _pools_are_full(now: Inventory) -> Iterable[Finding]:
         if pod.owner_uid is None and pod.controller_uid not in pools:
             yield Finding(f"leaked: Pod {pod.name} belongs to no Sandbox and no pool")
     for uid, pool in pools.items():
-        name, size = pool["metadata"]["name"], pool["spec"]["ready"]
+        name = pool["metadata"]["name"]
+        size = pool["spec"]["ready"]
         phases = Counter(pod.phase for pod in pods if pod.controller_uid == uid)
         if phases != Counter(Running=size):
             leaked = "leaked: " if phases.total() > size else ""
@@ -205,7 +209,8 @@ def _fits(now: Inventory) -> Iterable[Finding]:
         if not pod.terminal:
             pods[pod.node_name].append(pod)
     for node in now.nodes:
-        name, allocatable = node["metadata"]["name"], node["status"]["allocatable"]
+        name = node["metadata"]["name"]
+        allocatable = node["status"]["allocatable"]
         size = NodeSize(allocatable["cpu"], allocatable["memory"], int(allocatable["pods"]))
         yield from (Finding(f"node {name} holds {each}") for each in excesses(pods[name], size))
 
@@ -280,7 +285,8 @@ def binding_figures(env: Environment) -> list[tuple[str, str]]:
     """Return the rows that a run with unbound Pods adds to its table."""
     if not env.settings.unbound:
         return []
-    bindings, occupancy = env.history.bindings, env.history.occupancy
+    bindings = env.history.bindings
+    occupancy = env.history.occupancy
     return [
         ("bindings for Sandboxes, for the pool", f"{bindings[SANDBOX_KIND]}, {bindings[SANDBOXPOOL_KIND]}"),
         ("faults in pods/binding, pods/status", f"{env.disturbed('pods/binding')}, {env.disturbed('pods/status')}"),
@@ -291,7 +297,8 @@ def binding_figures(env: Environment) -> list[tuple[str, str]]:
 def _only_kwok_removed(pod: PodHistory, deletions: Sequence[Deletion]) -> bool:
     """Return whether only kwok deleted this Pod. kwok deletes by name, so it can hit the successor of a deleted Pod."""
     assert pod.ended_at is not None
-    began, ended = pod.began_at - _CLOCKS_DIFFER_SECONDS, pod.ended_at + _CLOCKS_DIFFER_SECONDS
+    began = pod.began_at - _CLOCKS_DIFFER_SECONDS
+    ended = pod.ended_at + _CLOCKS_DIFFER_SECONDS
     # Count only Pod deletions, because the audit log also lists deleted Sandboxes of the same name.
     of_pods = (each for each in deletions if each.resource == "pods")
     users = {each.user for each in of_pods if each.until >= began and each.at <= ended}

@@ -31,7 +31,8 @@ def call_of(method: str, path: str, query: Mapping[str, str]) -> Call:
         parts = []
     namespace = ""
     if len(parts) > 2 and parts[0] == "namespaces":
-        namespace, parts = parts[1], parts[2:]
+        namespace = parts[1]
+        parts = parts[2:]
     resource, name, subresource = (*parts, "", "", "")[:3]
     if subresource:
         resource += f"/{subresource}"

@@ -19,7 +19,9 @@ from tests.chaos.figures import spread, table
 
 POPULATION = 150
 # With unbound Pods the population falls this low from time to time, because the pool gets only what Sandboxes leave.
-LOW_POPULATION, LOW_SECONDS, CYCLE_SECONDS = 25, 10, 40
+LOW_POPULATION = 25
+LOW_SECONDS = 10
+CYCLE_SECONDS = 40
 PER_SECOND = 3.0
 BURST = 25
 SETTLE_SECONDS = 150.0

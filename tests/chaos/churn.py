@@ -73,7 +73,8 @@ def growth(samples: Sequence[Sample]) -> float:
 async def churn(env: Environment, per_second: float, seconds: float) -> None:
     """Create Sandboxes at a fixed rate, and delete each one after LIFE_SECONDS."""
     born: deque[tuple[float, str]] = deque()
-    started, made_so_far = time.monotonic(), 0
+    started = time.monotonic()
+    made_so_far = 0
     async with asyncio.TaskGroup() as group:
 
         async def one() -> None:

@@ -33,7 +33,8 @@ def deletions_in(audit_log: Path) -> dict[str, list[Deletion]]:
             continue  # Skip an incomplete last line of the audit log, which the API server is still writing.
         event = json.loads(line)
         if event["verb"] == "delete" and event.get("responseStatus", {}).get("code") in {200, 202}:
-            moment, what = event["requestReceivedTimestamp"], event["objectRef"]
+            moment = event["requestReceivedTimestamp"]
+            what = event["objectRef"]
             at, until = (
                 datetime.fromisoformat(each).timestamp() - offset for each in (moment, event["stageTimestamp"])
             )

@@ -169,11 +169,13 @@ class History:
                 continue
             for pod in life.pods.values():
                 if pod.live and pod.uid not in present:
-                    pod.ended_at, pod.end_was_seen = now, False
+                    pod.ended_at = now
+                    pod.end_was_seen = False
                     life.note(f"Pod {pod.uid[:8]} (attempt {pod.attempt}, {pod.node}): gone, unseen")
 
     def _sandbox(self, body: Object, gone: bool) -> None:
-        metadata, status = body["metadata"], body.get("status") or {}
+        metadata = body["metadata"]
+        status = body.get("status") or {}
         if self._is_old(metadata):
             return
         life = self._life(metadata["uid"])
@@ -182,7 +184,8 @@ class History:
         if life.began_at is None:
             life.began_at = now
             life.note("Sandbox created")
-        life.phase, life.pod_name = status.get("phase", ""), status.get("podName", "")
+        life.phase = status.get("phase", "")
+        life.pod_name = status.get("podName", "")
         placement = status.get("placement") or {}
         if "podUID" in placement:
             life.claims.setdefault(placement["attempt"], placement["podUID"])
@@ -198,7 +201,8 @@ class History:
         life.note(f"{text}, on {status.get('nodeName', '-')}, Pod {life.pod_name or '-'}")
 
     def _pod(self, body: Object, gone: bool) -> None:
-        metadata, status = body["metadata"], body.get("status") or {}
+        metadata = body["metadata"]
+        status = body.get("status") or {}
         self._follow_binding(body, gone)
         if self._is_old(metadata):
             return
@@ -219,7 +223,8 @@ class History:
         pod = life.pods.get(metadata["uid"])
         if pod is None:
             pod = PodHistory(metadata["uid"], int(number or 0), "", "", time.monotonic())
-            pod.name, pod.warm = metadata["name"], POOL_LABEL in labels
+            pod.name = metadata["name"]
+            pod.warm = POOL_LABEL in labels
             life.pods[pod.uid] = pod
         pod.node = body["spec"].get("nodeName", "")
         pod.node_uid = (metadata.get("annotations") or {}).get(NODE_UID_ANNOTATION, "")
@@ -249,7 +254,8 @@ class History:
             self.marked_after_binding.add(pod.name)
 
     def _is_old(self, metadata: Object) -> bool:
-        uid, version = metadata["uid"], int(metadata["resourceVersion"])
+        uid = metadata["uid"]
+        version = int(metadata["resourceVersion"])
         if version <= self._versions[uid]:
             return True
         self._versions[uid] = version

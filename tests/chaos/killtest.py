@@ -105,7 +105,9 @@ def kill_replica(kill: Kill, victim: Replica) -> None:
     """Kill the replica unless this kill has already happened, and record the time."""
     if kill.victim is not None:
         return
-    kill.at, kill.victim, kill.pid = time.monotonic(), victim, victim.pid
+    kill.at = time.monotonic()
+    kill.victim = victim
+    kill.pid = victim.pid
     victim.signal(signal.SIGKILL)
     # Mark the killed replica as not ready at once. Otherwise the test could finish its wait for ready replicas before
     # the readiness probe notices the kill.

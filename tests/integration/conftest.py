@@ -61,7 +61,8 @@ def pytest_runtest_makereport(item):
 @pytest.fixture(scope="session")
 def cluster(pytestconfig: pytest.Config) -> Iterator[LocalCluster]:
     """A local cluster of ten nodes (192 CPU, 512Gi, 500 Pods each) with the manifests applied, but no operator."""
-    name, kubelets = f"test-{os.getpid()}", Kubelets(pytestconfig.getoption("kubelets"))
+    name = f"test-{os.getpid()}"
+    kubelets = Kubelets(pytestconfig.getoption("kubelets"))
     try:
         local_cluster = LocalCluster.up(name, nodes=NODES, scheduler=True, kubelets=kubelets)
         services.install(local_cluster)

@@ -9,9 +9,13 @@ from sandberth.lab.cluster.kind.pulling import pull_or_build
 from sandberth.lab.cluster.places import cache_directory, locked
 from sandberth.lab.cluster.progress import QuietProgress
 
-BUSYBOX, WITHOUT_SHELL = "sandberth-test-busybox:1", "sandberth-test-without-shell:1"
-AS_GUEST, AS_STRANGER = "sandberth-test-as-guest:1", "sandberth-test-as-stranger:1"
-_OFFICIAL, _SELF_BUILT = "busybox:1.37-musl", "sandberth-bed/busybox:1"  # Both BusyBox images are statically linked.
+BUSYBOX = "sandberth-test-busybox:1"
+WITHOUT_SHELL = "sandberth-test-without-shell:1"
+AS_GUEST = "sandberth-test-as-guest:1"
+AS_STRANGER = "sandberth-test-as-stranger:1"
+# Both BusyBox images are statically linked.
+_OFFICIAL = "busybox:1.37-musl"
+_SELF_BUILT = "sandberth-bed/busybox:1"
 _FROM_DEBIAN = """FROM scratch
 COPY bin/busybox /bin/
 RUN ["/bin/busybox", "--install", "-s", "/bin"]

@@ -36,7 +36,9 @@ def client_with_buildkit() -> str:
 
 def options_for_this_machine(docker: Docker, scratch: Path) -> list[str]:
     """Return the `docker build` options that select a base image and package index other than the public ones."""
-    base, index, certificates = ensure_base(docker, QuietProgress()), _pip_setting("index-url"), _pip_setting("cert")
+    base = ensure_base(docker, QuietProgress())
+    index = _pip_setting("index-url")
+    certificates = _pip_setting("cert")
     if certificates:
         shutil.copy(certificates, scratch / "index-ca.crt")
         (scratch / "Dockerfile").write_text(f"FROM {base}\nCOPY index-ca.crt /\nENV PIP_CERT=/index-ca.crt\n")

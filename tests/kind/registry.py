@@ -21,7 +21,8 @@ _CONFIG = 'version: 0.1\nstorage: {filesystem: {rootdirectory: /images}}\nhttp: 
 @contextmanager
 def running_registry(cluster: ClusterDriver) -> Iterator[str]:
     """Yield the address of an empty registry that Docker and the nodes reach. Remove its images afterwards."""
-    docker, name = cluster.docker, f"sandberth-test-registry-{uuid.uuid4().hex[:8]}"
+    docker = cluster.docker
+    name = f"sandberth-test-registry-{uuid.uuid4().hex[:8]}"
     if not docker.has_image(IMAGE):
         _build_from_debian(docker)
     options = (f"--name={name}", f"--network={cluster.kind.network.name}", "--publish=127.0.0.1::5000")

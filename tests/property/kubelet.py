@@ -2,7 +2,8 @@
 
 from datetime import datetime, timedelta
 
-BEGAN, LATER = "2030-01-01T00:00:00Z", "2030-01-01T01:00:00Z"
+BEGAN = "2030-01-01T00:00:00Z"
+LATER = "2030-01-01T01:00:00Z"
 LOW_ON_MEMORY = "The node was low on resource: memory. Threshold quantity: 100Mi, available: 90Mi. "
 OWN_DISK = "Pod ephemeral local storage usage exceeds the total limit of containers 1Gi. "
 RUNNING = {"running": {"startedAt": BEGAN}}

@@ -44,7 +44,8 @@ def test_invalid_flag_keeps_its_last_value_and_does_not_affect_other_flags(
 ) -> None:
     reading = read(good | bad, last_good)
 
-    in_force, kept = reading.flags.by_key(), last_good.by_key()
+    in_force = reading.flags.by_key()
+    kept = last_good.by_key()
     assert {problem.key for problem in reading.problems} == bad.keys()
     for key in KEYS:
         if key in bad:
@@ -60,5 +61,6 @@ def test_removed_flag_is_listed_as_back_at_its_default_only_if_it_had_another_va
 ) -> None:
     reading = read(data, last_good)
 
-    before, after = last_good.by_key(), reading.flags.by_key()
+    before = last_good.by_key()
+    after = reading.flags.by_key()
     assert set(reading.returned) == {key for key in KEYS - data.keys() if before[key] != after[key]}

@@ -223,7 +223,9 @@ class LedgerMachine(RuleBasedStateMachine):
             elif attempt.answered:
                 self.end(attempt, shifts=True)
             else:  # The Pod create is still unanswered, so the reservation remains.
-                attempt.ended, attempt.removed, attempt.size = True, attempt.ended and attempt.removed, attempt.asked
+                attempt.removed = attempt.ended and attempt.removed
+                attempt.ended = True
+                attempt.size = attempt.asked
 
     @rule(back=st.integers(0, 3))
     def cache_passes(self, back: int) -> None:
@@ -278,7 +280,9 @@ class LedgerMachine(RuleBasedStateMachine):
         assert self.ledger.accept_report(report, NOW_S)
         assert not self.ledger.accept_report(report, NOW_S)
         self.adopt(name, Resources(5, 7))
-        tombs, absences, only = self.model.listings[name], self.model.absences[name], set()
+        tombs = self.model.listings[name]
+        absences = self.model.absences[name]
+        only = set()
         for attempt_id in listed:
             if attempt_id in tombs:
                 tombs[attempt_id] += 1
@@ -291,7 +295,8 @@ class LedgerMachine(RuleBasedStateMachine):
             absences[attempt_id] += 1
             if absences[attempt_id] == 2:
                 del tombs[attempt_id], absences[attempt_id]
-        self.model.listed[name], self.model.last_list[name] = only, listed
+        self.model.listed[name] = only
+        self.model.last_list[name] = listed
 
     @rule(name=NAME, older=st.booleans())
     def incomplete_report(self, name: str, older: bool) -> None:

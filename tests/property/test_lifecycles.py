@@ -63,8 +63,12 @@ class Lifecycle(RuleBasedStateMachine):
     def __init__(self):
         super().__init__()
         self.loop = asyncio.new_event_loop()
-        self.life, self.evictions, self.failed_starts = Life(), 0, 0
-        self.write_error, self.has_ended, self.unrecorded_changes = None, False, 0
+        self.life = Life()
+        self.evictions = 0
+        self.failed_starts = 0
+        self.write_error = None
+        self.has_ended = False
+        self.unrecorded_changes = 0
 
     def teardown(self):
         with closing(self.loop):
@@ -81,7 +85,9 @@ class Lifecycle(RuleBasedStateMachine):
         sidecar_code=st.sampled_from([None, None, 0, 143]),
     )
     def apply(self, kind, recovery, error, *, loses_create, runs, sidecar_code=None):
-        self.kind, self.recovery, self.write_error = kind, recovery, error
+        self.kind = kind
+        self.recovery = recovery
+        self.write_error = error
         self.has_sidecar = sidecar_code is not None and kind != "warm"
         self.sidecar_code = sidecar_code
         self.leader = PoolHarness("OnClaim") if kind == "warm" else Harness(a_fleet(*NODES))
@@ -96,7 +102,8 @@ class Lifecycle(RuleBasedStateMachine):
             self.start(only_init=False)
 
     def intercept_writes(self):
-        put, delete = self.api.put_sandbox_status, self.api.delete_pod
+        put = self.api.put_sandbox_status
+        delete = self.api.delete_pod
 
         async def put_status(metadata, status):
             stored = None if self.write_error is BUSY else await put(metadata, status)
@@ -116,7 +123,8 @@ class Lifecycle(RuleBasedStateMachine):
             if self.has_sidecar:
                 pod["spec"]["containers"].append({"name": "proxy", "image": "a"})
 
-        self.api.put_sandbox_status, self.api.delete_pod = put_status, delete_pod
+        self.api.put_sandbox_status = put_status
+        self.api.delete_pod = delete_pod
         self.api.admit = admit
 
     def start_standby(self):
@@ -200,7 +208,8 @@ class Lifecycle(RuleBasedStateMachine):
 
     @rule()
     def change_leader(self):
-        self.leader, self.failed_starts = self.standby, 0
+        self.leader = self.standby
+        self.failed_starts = 0
         self.start_standby()
         self.unrecorded_changes += 1
         self.life.is_excused |= self.unrecorded_changes > 1
@@ -219,7 +228,8 @@ class Lifecycle(RuleBasedStateMachine):
         if self.kind == "init" and only_init:
             self.report(kubelet.status("Pending", kubelet.waiting("PodInitializing"), kubelet.RUNNING))
         else:
-            self.life.main_ran, self.failed_starts = True, 0
+            self.life.main_ran = True
+            self.failed_starts = 0
             self.report(kubelet.status("Running", kubelet.RUNNING, kubelet.exited(0) if self.kind == "init" else None))
 
     @precondition(lambda self: self.phase() == "Pending" and not self.life.ran and not self.is_deleting())
@@ -366,12 +376,15 @@ class Lifecycle(RuleBasedStateMachine):
         status = self.leader.status()
         reasons = {each["reason"] for each in status.get("conditions", ())}
         if "Suspended" in reasons:
-            self.life.is_excused, self.evictions, self.failed_starts = True, 0, 0
+            self.life.is_excused = True
+            self.evictions = 0
+            self.failed_starts = 0
         for pod in self.pods():
             if pod["metadata"]["uid"] != self.life.uid:
                 self.judge_new_pod(pod)
         if status.get("phase") in {"Succeeded", "Failed"} and not self.has_ended:
-            self.has_ended, life = True, self.life
+            self.has_ended = True
+            life = self.life
             if not life.is_excused:
                 assert status["phase"] == (life.result or "Failed")
                 assert not life.is_restarting, "it was given up although its container restarts"

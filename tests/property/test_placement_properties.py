@@ -161,7 +161,9 @@ def naive_score(node: Node, requirements: Requirements, parameters: Parameters) 
 def test_node_sampling_draws_distinct_nodes_in_proportion_to_their_cpu(cpus: list[int], size: int, seed: int) -> None:
     fleet = a_fleet(*(a_node(f"n{i}", allocatable=an_allocatable(cpu)) for i, cpu in enumerate(cpus)))
     unit = max(min(cpus), max(cpus) / MAX_CARDS_PER_NODE)
-    rng, decks, node_set = Random(seed), 0, fleet.schedulable
+    rng = Random(seed)
+    decks = 0
+    node_set = fleet.schedulable
     seen: Counter[str] = Counter()
 
     for _ in range(60):

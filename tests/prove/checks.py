@@ -94,7 +94,9 @@ def _never_under(
     cluster: SimulatedCluster, operator: SimulatedOperator, account: Account, pending: dict[str, SandboxState]
 ) -> None:
     """Check that every existing Pod, and every Pod that may still be created, has an allocation."""
-    known, name, keys = operator.knowledge, account.node_name, account.allocations
+    known = operator.knowledge
+    name = account.node_name
+    keys = account.allocations
     for pod in cluster.pods.values():
         if _where(pod, known) != name or pod.terminal or pod.uid in keys or pod.attempt_id in keys:
             continue

@@ -85,7 +85,9 @@ class Creating:
                 return
             sandbox.stored = sandbox.memory.last_number
         if self.chance(6):  # One time in six, simulate that a user deletes the Sandbox and creates it again.
-            sandbox.uid, sandbox.memory, sandbox.stored = f"s{self.cluster.next()}", Attempts(0.0), 0
+            sandbox.uid = f"s{self.cluster.next()}"
+            sandbox.memory = Attempts(0.0)
+            sandbox.stored = 0
         name = names[self.below(len(names))]
         operator.start(sandbox, operator.knowledge.nodes[name], name, SIZES[self.size()], bound=self.below(3) < 2)
 
@@ -136,10 +138,12 @@ class Creating:
             return
         how = self.below(4)
         if request.kind == "create" and how < 2:
-            request.executed, request.answer = True, REFUSAL
+            request.executed = True
+            request.answer = REFUSAL
             self._settle_strays(request)
         elif how == 2:
-            request.executed, request.answer = True, BUSY
+            request.executed = True
+            request.answer = BUSY
         else:
             self._execute(request)
             request.answer = BUSY
@@ -186,7 +190,8 @@ class Creating:
             self._reconcile(sandbox)
 
     def _reconcile(self, sandbox: SandboxState) -> None:
-        attempt, shown = sandbox.attempt, self.operator.pod_of(sandbox)
+        attempt = sandbox.attempt
+        shown = self.operator.pod_of(sandbox)
         pod = self.operator.reconcile(sandbox)
         if attempt is not None and shown is not None:
             self._settled(attempt.attempt_id, shown.uid)

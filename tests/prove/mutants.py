@@ -82,7 +82,8 @@ class TimeoutFrees(SimulatedOperator):
 class TimeoutBeginsAnew(SimulatedOperator):
     def unanswered(self, sandbox: SandboxState) -> None:
         assert sandbox.attempt is not None
-        sandbox.memory.last_number, sandbox.memory.open_request = sandbox.attempt.number, None
+        sandbox.memory.last_number = sandbox.attempt.number
+        sandbox.memory.open_request = None
 
 
 class NoRebuild(SimulatedOperator):

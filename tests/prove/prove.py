@@ -20,7 +20,8 @@ from tests.prove.rules import WEIGHTS, Schedule
 from tests.prove.simulated_operator import SimulatedOperator, facts_as_answers
 
 SCHEDULES = 100_000
-MIN_STEPS, MAX_STEPS = 100, 140
+MIN_STEPS = 100
+MAX_STEPS = 140
 BATCH = 500
 SUMS_EVERY = 8
 ECHO_EVERY = 8
@@ -92,12 +93,16 @@ def _batches(first: int, count: int) -> Iterator[range]:
 
 
 def prove(first: int, count: int, workers: int) -> int:
-    started, done, moves, faults = time.monotonic(), 0, 0, 0
+    started = time.monotonic()
+    done = 0
+    moves = 0
+    faults = 0
     undercounts = 0
     with ProcessPoolExecutor(workers) as pool:
         for future in as_completed([pool.submit(first_fault, batch) for batch in _batches(first, count)]):
             schedules, steps, seed, text = future.result()
-            done, moves = done + schedules, moves + steps
+            done = done + schedules
+            moves = moves + steps
             if seed >= 0:
                 faults += 1
                 undercounts += text.startswith("InvariantError: I1:")

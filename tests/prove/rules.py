@@ -145,7 +145,8 @@ class Schedule(Creating):
 
     def restart(self) -> None:
         """The operator restarts, forgets its unanswered requests, and rebuilds the ledger from lists alone (I9)."""
-        old, self.operator = self.operator, self.operator_type()
+        old = self.operator
+        self.operator = self.operator_type()
         self.restarts += 1
         for sandbox in self.sandboxes:
             if sandbox.request is not None and sandbox.request.kind == "create" and not sandbox.request.executed:

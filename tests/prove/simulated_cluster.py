@@ -168,7 +168,8 @@ class SimulatedCluster:
         """Store a new Pod. Its name must not be in use."""
         self.version += 1
         pod = Pod(f"pod-{self.next()}", name, owner_uid, attempt_id, node_name, size, self.version, expected)
-        pod.bound, pod.aimed_at = bound, node_name
+        pod.bound = bound
+        pod.aimed_at = node_name
         self.pods[name] = self.by_uid[pod.uid] = pod
         self.log.append((pod.facts(), False))
         return pod
@@ -180,7 +181,8 @@ class SimulatedCluster:
         self.log.append((pod.facts(), False))
 
     def bind(self, pod: Pod, node_name: str) -> None:
-        pod.bound, pod.node_name = True, node_name
+        pod.bound = True
+        pod.node_name = node_name
         self.changed(pod)
 
     def unbound(self) -> list[Pod]:
@@ -260,7 +262,9 @@ class SimulatedCluster:
 
     def new_history(self, machine: Machine) -> None:
         """Recreate a NodeCapacity, which gives it a new UID and restarts its sequence numbers."""
-        machine.history, machine.epoch, machine.sequence = self.next(), 1, 0
+        machine.history = self.next()
+        machine.epoch = 1
+        machine.sequence = 0
 
     def remove_node(self, machine: Machine) -> None:
         machine.present = False
@@ -268,7 +272,8 @@ class SimulatedCluster:
 
     def recreate_node(self, machine: Machine, *, wiped: bool) -> None:
         """Register a Node again under its old name with a new UID. If `wiped` is set, its containers are gone."""
-        machine.present, machine.uid = True, f"{machine.name}.{self.next()}"
+        machine.present = True
+        machine.uid = f"{machine.name}.{self.next()}"
         self.new_history(machine)
         if wiped:
             machine.running.clear()

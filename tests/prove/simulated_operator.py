@@ -160,7 +160,8 @@ class SimulatedOperator:
 
     def run_short_lived_pod(self, facts: PodFacts, order: int) -> None:
         """Pass a temporary Pod's create response, watch event and end to the ledger. `order` selects the sequence."""
-        ledger, allocation = self.ledger, allocation_of(facts)
+        ledger = self.ledger
+        allocation = allocation_of(facts)
         assert facts.attempt_id is not None
         if order == 0:
             ledger.pod_observed(allocation)

@@ -31,7 +31,8 @@ def verify_sums(ledger: Ledger) -> None:
         for allocation in account.allocations.values():
             fresh.add(allocation)
         for name in RUNNING_SUMS:
-            running, expected = attrgetter(name)(account), attrgetter(name)(fresh)
+            running = attrgetter(name)(account)
+            expected = attrgetter(name)(fresh)
             assert running == expected, f"{node}: {name} is {running}, its allocations say {expected}"
         reported = sum(account.reported_only.values(), ZERO)
         assert reported == account.reconciled - account.held, f"{node}: the sum of reported-only sandboxes is wrong"

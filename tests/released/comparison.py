@@ -28,7 +28,8 @@ def breaks(released, now):
             found.append(Break(f"{line} is gone", may_be_corrected=False))
             continue
         for fact in dict.fromkeys([*facts, *now[line]]):
-            before, after = facts.get(fact), now[line].get(fact)
+            before = facts.get(fact)
+            after = now[line].get(fact)
             if not RULES.get(fact, _is_kept)(before, after):
                 text = f"{line}: {fact} was {json.dumps(before)}, is {json.dumps(after)}"
                 found.append(Break(text, may_be_corrected=fact in JUDGED_BY_PEOPLE))

@@ -27,7 +27,8 @@ from tests.integration.support.pools import SMALL, Pool, settled_pod
 from tests.integration.support.sandboxes import KWOK_PREFIX, Sandboxes, simulate
 
 # The upgrade tests restore objects that an earlier release stored. All bound Pods among them are on NODE.
-NODE, OTHER_NODE = "node-0", "node-1"
+NODE = "node-0"
+OTHER_NODE = "node-1"
 FAILING_NODE = "node-2"
 AWAITED_NODE = "node-3"  # It does not exist, so the Pods that select it stay unbound.
 ASKS_FOR_NODES = ("--scheduler-after", "1")
@@ -100,7 +101,8 @@ def add_pools_and_suspension(cluster, objects):
     sandboxes.patch("suspended", spec={"suspended": True})
     wait_for(lambda: sandboxes.pod("suspended") is None and sandboxes.status("suspended")["phase"] == "Pending")
     with Client(kubeconfig=cluster.kubeconfig, namespace=HOME) as client:
-        size, selector = {"cpu": "100m", "memory": "64Mi"}, on(NODE)["nodeSelector"]
+        size = {"cpu": "100m", "memory": "64Mi"}
+        selector = on(NODE)["nodeSelector"]
         client.create(name="kept-alive", image="busybox", keep_alive=3600, node_selector=selector, **size)
     sandboxes.has_phase("Running", "kept-alive")
     for namespace, start in POOLS.items():
@@ -111,7 +113,8 @@ def add_pools_and_suspension(cluster, objects):
 def add_networks(objects):
     """Add for each closed network a cold Sandbox and a pool, all with `runAs: AlwaysRoot`."""
     for namespace, network in CLOSED.items():
-        sandboxes, fields = a_home(objects, namespace), {"network": network, "runAs": "AlwaysRoot"}
+        sandboxes = a_home(objects, namespace)
+        fields = {"network": network, "runAs": "AlwaysRoot"}
         sandboxes.apply("cold", placement=on(NODE), annotations={names.REQUIRES_NETWORK_ANNOTATION: "true"}, **fields)
         sandboxes.has_phase("Running", "cold")
         _add_pool(sandboxes, fields, start="OnClaim")
@@ -135,7 +138,8 @@ def add_runtime_class(objects):
     overhead = {"podFixed": {"cpu": "50m", "memory": "32Mi"}}
     header = {"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "gvisor"}}
     objects.create(header | {"handler": "runsc", "overhead": overhead})
-    sandboxes, fields = a_home(objects, "runtime"), {"runtimeClassName": "gvisor"}
+    sandboxes = a_home(objects, "runtime")
+    fields = {"runtimeClassName": "gvisor"}
     sandboxes.apply("cold", placement=on(NODE), annotations={names.REQUIRES_RUNTIME_CLASS_ANNOTATION: "true"}, **fields)
     sandboxes.has_phase("Running", "cold")
     _add_pool(sandboxes, fields, start="OnClaim")
@@ -199,7 +203,8 @@ def evict(sandboxes):
 
 
 def _add_pool(sandboxes, fields, *, start):
-    objects, namespace = sandboxes.objects, sandboxes.namespace
+    objects = sandboxes.objects
+    namespace = sandboxes.namespace
     spec = SMALL | {"command": ["run"], "placement": on(NODE)} | fields
     pool = Pool(objects, namespace, spec, ready=1, start=start).full()
     sandboxes.apply("claimed", spec)
@@ -308,12 +313,16 @@ def _create(body, objects):
 
 def _create_sandbox(body, generation, objects):
     """Create a Sandbox and edit it until it has its recorded generation, which its status refers to."""
-    spec, name, namespace = body["spec"], body["metadata"]["name"], body["metadata"]["namespace"]
+    spec = body["spec"]
+    name = body["metadata"]["name"]
+    namespace = body["metadata"]["namespace"]
     if spec.get("lifetime", {}).get("shutdownPolicy") == "Delete":
         # The Sandbox comes from a file saved for an earlier release, so its shutdown time is in the past.
         # Postpone the shutdown, or the operator would delete the Sandbox at once.
         spec = spec | {"lifetime": spec["lifetime"] | {"shutdownTime": LIFETIME["shutdownTime"]}}
-    first, *edits = [*(spec | {"args": [str(number)]} for number in range(1, generation)), spec]
+    earlier_specs = [spec | {"args": [str(number)]} for number in range(1, generation)]
+    specs = [*earlier_specs, spec]
+    first, *edits = specs
     uid = objects.create(body | {"spec": first})["metadata"]["uid"]
     for edit in edits:
         objects.patch("Sandbox", name, [{"op": "replace", "path": "/spec", "value": edit}], namespace)
@@ -322,8 +331,10 @@ def _create_sandbox(body, generation, objects):
 
 def _complete(body, objects):
     """Give a created object its recorded status, annotations and deletion."""
-    kind, metadata = body["kind"], body["metadata"]
-    name, namespace = metadata["name"], metadata.get("namespace")
+    kind = body["kind"]
+    metadata = body["metadata"]
+    name = metadata["name"]
+    namespace = metadata.get("namespace")
     if "status" in body:
         objects.patch(kind, name, {"status": body["status"]}, namespace, status=True)
     if kind == "Pod":

@@ -153,7 +153,8 @@ def a_node(name, **spec):
 
 
 def a_capacity(node):
-    name, uid = node["metadata"]["name"], node["metadata"]["uid"]
+    name = node["metadata"]["name"]
+    uid = node["metadata"]["uid"]
     amount = {"cpu": "1", "memory": "1Gi"}
     report = {"epoch": 1, "sequence": 1, "intervalSeconds": 20, "reportedAt": NOW, "nodeUID": uid}
     return {

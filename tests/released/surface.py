@@ -74,7 +74,8 @@ MAKE_TARGET = re.compile(r"^([a-z-]+):.*## ", re.MULTILINE)
 
 def surface():
     """Return the public interface as a dictionary that maps each item to its properties."""
-    makefile, flags = (PRODUCT / "Makefile").read_text(), inspect.getsource(flag_source)
+    makefile = (PRODUCT / "Makefile").read_text()
+    flags = inspect.getsource(flag_source)
     lines = [
         *crd_lines(),
         *chart_lines(),

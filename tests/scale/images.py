@@ -19,7 +19,8 @@ from sandberth.lab.cluster.display import display_for_stderr
 from sandberth.lab.cluster.running import programs_of_cluster
 from tests.scale.scale import MIB, REST_SECONDS, print_result
 
-IMAGES, IMAGES_PER_NODE = 5_000, 50
+IMAGES = 5_000
+IMAGES_PER_NODE = 50
 
 
 def listed_image(number):

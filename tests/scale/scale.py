@@ -67,7 +67,8 @@ async def steady(cluster: LocalCluster) -> None:
     programs = programs_of_cluster(cluster.server)
     used = cpu_seconds(programs)
     await asyncio.sleep(REST_SECONDS)
-    after, memory = cpu_seconds(programs), resident_bytes(programs)
+    after = cpu_seconds(programs)
+    memory = resident_bytes(programs)
     for name in sorted(after):
         share = (after[name] - used.get(name, 0)) / REST_SECONDS
         print_result(f"at rest, {name}", f"{memory[name] / MIB:.0f} MiB, {share:.1%} of a core")
@@ -79,7 +80,8 @@ async def restart(cluster: LocalCluster, burst: Burst, title: str, *options: str
     began = time.monotonic()
     await asyncio.to_thread(services.start_operator, cluster, *options)
     print_result(f"{title}, until it is ready", f"{time.monotonic() - began:.1f} s")
-    waits, end = [], time.monotonic() + AFTER_RESTART_SECONDS
+    waits = []
+    end = time.monotonic() + AFTER_RESTART_SECONDS
     while (began := time.monotonic()) < end:
         await until_placed(burst, await create_one(burst))
         waits.append(time.monotonic() - began)

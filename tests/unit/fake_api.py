@@ -36,7 +36,8 @@ class FakeApi:
         self.objects: dict[str, Object] = {}
         self.refusals: list[Exception | None] = []
         self.calls: list[tuple[str, Object]] = []
-        self.creates, self.deletes = Limiter(48), Limiter(24)
+        self.creates = Limiter(48)
+        self.deletes = Limiter(24)
         self.may_bind = True
         self.admit = lambda _pod: None  # Changes a new Pod, as admission would.
         self.priority_classes = []
@@ -88,7 +89,8 @@ class FakeApi:
 
     async def bind_pod(self, binding):
         self.calls.append(("bind", copy.deepcopy(binding)))
-        metadata, refusal = binding["metadata"], self.refusals.pop(0) if self.refusals else None
+        metadata = binding["metadata"]
+        refusal = self.refusals.pop(0) if self.refusals else None
         if refusal is not None and refusal is not LOST_RESPONSE:
             raise refusal
         pod = self.objects.get(pod_path(metadata["namespace"], metadata["name"]))

@@ -32,7 +32,8 @@ class ReportServer:
         return Capacity(self.uid, NODE, self.version, self.node_uid, report["epoch"], report["sequence"])
 
     def replace_object(self, uid: str) -> None:
-        self.uid, self.report = uid, None
+        self.uid = uid
+        self.report = None
         self.version += 1
 
     async def read(self, name: str) -> Capacity | None:

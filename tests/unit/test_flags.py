@@ -333,7 +333,8 @@ def test_configuration_docs_list_every_flag_with_its_value_in_a_fresh_installati
     assert rows == list(read_configmap(SHIPPED).flags.by_key().items())
 
 
-OPTIMISTIC, PROJECTED = "sandbox-placement-optimistic-resource-accounting", "best-of-k-projected-usage"
+OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
+PROJECTED = "best-of-k-projected-usage"
 SHIPPED = next(yaml.safe_load_all((Path(__file__).parents[2] / "manifests/base/configmaps.yaml").read_text()))
 
 

@@ -47,7 +47,10 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
     rich_markup_mode="rich",
 )
-_USE, _INSPECT, _TRY, _PARTS = "Use Sandboxes", "Operate a cluster", "Try and measure", "Programs of an installation"
+_USE = "Use Sandboxes"
+_INSPECT = "Operate a cluster"
+_TRY = "Try and measure"
+_PARTS = "Programs of an installation"
 _use, _inspect, _try, _part = (partial(app.command, rich_help_panel=each) for each in (_USE, _INSPECT, _TRY, _PARTS))
 _use("run", cls=ProgramCommand)(run.run_program)
 _use("exec", cls=ProgramCommand)(access.exec_command)
@@ -95,7 +98,8 @@ def _app_for(arguments: list[str]) -> typer.Typer:
     gc.set_threshold(500_000)  # Imports create little garbage, so collecting less often speeds up the start.
     atexit.register(gc.freeze)
     only = copy.copy(app)
-    only.registered_commands, only.registered_groups = [_EVERYDAY[arguments[0]]], []
+    only.registered_commands = [_EVERYDAY[arguments[0]]]
+    only.registered_groups = []
     return only
 
 

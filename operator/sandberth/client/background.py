@@ -114,8 +114,12 @@ class BackgroundLoop:
     def close(self, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Cancel running calls, run a last coroutine and end the thread. A later call starts a new thread."""
         with self._lock:
-            loop, thread, self._loop, self._thread = self._loop, self._thread, None, None
-            generators, self.generators = self.generators.copy(), set()
+            loop = self._loop
+            thread = self._thread
+            self._loop = None
+            self._thread = None
+            generators = self.generators.copy()
+            self.generators = set()
         if loop is None or thread is None or self._process_id != os.getpid():
             return
 

@@ -20,7 +20,8 @@ async def run_all(
     total = len(items) if isinstance(items, Sized) else None
     numbered = enumerate(items)
     results: dict[int, Any] = {}
-    failed, is_over = 0, False
+    failed = 0
+    is_over = False
 
     async def work() -> None:
         nonlocal failed

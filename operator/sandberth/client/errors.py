@@ -268,7 +268,8 @@ def file_error(path: str, subject: str, said: str) -> FileError:
     cause = next((end for end in ends if end in _FILE_ERRORS), "")
     error = _FILE_ERRORS.get(cause, FileError)(f"{subject}: {said}")
     if isinstance(error, OSError):
-        error.filename, error.strerror = path, cause
+        error.filename = path
+        error.strerror = cause
     return error
 
 

@@ -21,7 +21,8 @@ def exit_of(pod: Mapping[str, Any], container: str) -> Exit | None:
     """Return how a container ended, or None if it has not. A program that cannot start gets code 127 or 126."""
     for status in pod["status"].get("containerStatuses") or ():
         if status["name"] == container and (ended := status["state"].get("terminated")):
-            reason, message = ended.get("reason", ""), ended.get("message", "")
+            reason = ended.get("reason", "")
+            message = ended.get("message", "")
             code = start_error_code(message) if reason in START_ERRORS else None
             return Exit(code or ended["exitCode"], reason, message)
     return None

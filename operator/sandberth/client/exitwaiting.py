@@ -26,7 +26,8 @@ async def wait_for_exit(locator: Locator, container: str) -> Exit:
         cause = await _ask_operator(locator, pod)
     if cause is None and ended:
         return ended
-    sandbox, cause = locator.last_read(), cause or endings.Ending("", "see its conditions")
+    sandbox = locator.last_read()
+    cause = cause or endings.Ending("", "see its conditions")
     raise SandboxFailed(
         sandbox.namespace, sandbox.name, f"failed: {cause.text}", reason=cause.reason, message=cause.text
     )
@@ -34,7 +35,9 @@ async def wait_for_exit(locator: Locator, container: str) -> Exit:
 
 async def _wait_for_last_pod(locator: Locator, container: str) -> Mapping[str, Any]:
     """Return the Pod once the container has ended. If it could not start, follow the Sandbox to its next node."""
-    has_run, is_final, tries = locator.last_read().status.started_at is not None, False, 0
+    has_run = locator.last_read().status.started_at is not None
+    is_final = False
+    tries = 0
     # Poll the Pod, because its container status shows the exit code before the Sandbox's phase changes.
     while True:
         try:
@@ -44,7 +47,8 @@ async def _wait_for_last_pod(locator: Locator, container: str) -> Mapping[str, A
                 raise
             is_final = not _is_moving(await locator.read_sandbox())
         else:
-            ended, phase = exit_of(pod, container), pod["status"].get("phase")
+            ended = exit_of(pod, container)
+            phase = pod["status"].get("phase")
             has_run |= phase == "Running"
             is_unstarted = ended.reason in {*START_ERRORS, MADE_UP_EXIT} if ended else phase == "Failed"
             if is_unstarted and not has_run and not is_final:
@@ -65,7 +69,8 @@ def _is_moving(sandbox: Snapshot) -> bool:
 
 def _may_hide_eviction(pod: Mapping[str, Any]) -> bool:
     """Return whether a Pod has ended and has a disk limit. An eviction for that limit leaves no trace after exit 0."""
-    spec, statuses = pod["spec"], pod["status"]["containerStatuses"]
+    spec = pod["spec"]
+    statuses = pod["status"]["containerStatuses"]
     limits = [each.get("resources", {}).get("limits", {}).get("ephemeral-storage") for each in spec["containers"]]
     limits += [each.get("emptyDir", {}).get("sizeLimit") for each in spec.get("volumes", ())]
     return any(limits) and all("terminated" in each["state"] for each in statuses)

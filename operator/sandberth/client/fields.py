@@ -285,7 +285,8 @@ def _size(text: str) -> str:
 
 
 def _shutdown_time(namespace: str, name: str, fields: SandboxFields, now: datetime) -> datetime | None:
-    end, after = fields.get("shutdown_time"), fields.get("shutdown_after")
+    end = fields.get("shutdown_time")
+    after = fields.get("shutdown_after")
     if end is not None and after is not None:
         raise InvalidSandbox(namespace, name, {"shutdown_time": "give either it or shutdown_after"})
     if end is not None and end.tzinfo is None:

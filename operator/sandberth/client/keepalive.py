@@ -49,7 +49,8 @@ class KeepAlive:
 
         `is_relative` is true if the shutdown time in `body` was computed from the local clock.
         """
-        name, lifetime = body["metadata"]["name"], body["spec"].get("lifetime", {})
+        name = body["metadata"]["name"]
+        lifetime = body["spec"].get("lifetime", {})
         latest = datetime.fromisoformat(lifetime["shutdownTime"]) if "shutdownTime" in lifetime else None
 
         def rebuild() -> dict[str, Any]:
@@ -65,7 +66,9 @@ class KeepAlive:
 
     async def take_over(self, body: dict[str, Any], period: timedelta) -> dict[str, Any]:
         """Renew a stored Sandbox now and from now on, and return it as renewed. An expired one is left unchanged."""
-        name, uid, lifetime = body["metadata"]["name"], body["metadata"]["uid"], body["spec"].get("lifetime", {})
+        name = body["metadata"]["name"]
+        uid = body["metadata"]["uid"]
+        lifetime = body["spec"].get("lifetime", {})
         end = datetime.fromisoformat(lifetime["shutdownTime"]) if "shutdownTime" in lifetime else None
         policy = lifetime.get("shutdownPolicy")
         await self._ensure_checked()

@@ -70,7 +70,8 @@ class Locator:
 
     async def with_pod(self, request: Callable[[Pod], Awaitable[T]]) -> T:
         """Send a request to the Sandbox's Pod. If that Pod is gone and has been replaced, retry with the new Pod."""
-        snapshot, pod = self.last_read(), None
+        snapshot = self.last_read()
+        pod = None
         if is_fresh := snapshot.status.phase in _UNPLACED:
             snapshot = await self.read_sandbox()
         try:
@@ -121,11 +122,15 @@ class Locator:
 
     async def _find(self, snapshot: Snapshot) -> Pod:
         """Return the Sandbox's Pod. After a warm start, wait until the Sandbox owns the warm Pod or a replacement."""
-        namespace, name, was_warm = snapshot.namespace, snapshot.name, snapshot.is_warm
+        namespace = snapshot.namespace
+        name = snapshot.name
+        was_warm = snapshot.is_warm
         if snapshot.is_suspended:
             raise SandboxNotRunning(namespace, name, "is suspended; resume it first", reason=PlacedReason.SUSPENDED)
-        loop_time, seconds = asyncio.get_running_loop().time, self._requests.timeout_seconds
-        deadline, tries = loop_time() + seconds, 0
+        loop_time = asyncio.get_running_loop().time
+        seconds = self._requests.timeout_seconds
+        deadline = loop_time() + seconds
+        tries = 0
         while snapshot.is_warm or (was_warm and snapshot.status.phase in _NOT_STARTED):
             if snapshot.is_warm and (pod := await self._owned_pod(snapshot)):
                 return pod

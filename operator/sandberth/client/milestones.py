@@ -69,7 +69,8 @@ class Snapshot:
     @property
     def unguarded_isolation(self) -> list[NewField]:
         """Return the fields that isolate the Sandbox, but lack the annotation that makes older operators refuse it."""
-        annotations, spec = self.manifest["metadata"].get("annotations") or {}, self.manifest.get("spec", {})
+        annotations = self.manifest["metadata"].get("annotations") or {}
+        spec = self.manifest.get("spec", {})
         return [
             each for each in (NETWORK, RUNTIME_CLASS) if each.matters_in(spec) and each.annotation not in annotations
         ]
@@ -78,9 +79,11 @@ class Snapshot:
         """Raise InvalidSandbox if an older operator has started the Sandbox's Pod without its network or runtime."""
         unguarded = self.unguarded_isolation
         if NETWORK in unguarded and names.NETWORK_LABEL not in pod["metadata"].get("labels", {}):
-            field, fault = NETWORK, "is open"
+            field = NETWORK
+            fault = "is open"
         elif RUNTIME_CLASS in unguarded and not pod["spec"].get("runtimeClassName"):
-            field, fault = RUNTIME_CLASS, "has the node's default runtime"
+            field = RUNTIME_CLASS
+            fault = "has the node's default runtime"
         else:
             return
         problem = f"its Pod {fault}, so delete the Sandbox: {OUTDATED_OPERATOR}"
@@ -153,14 +156,14 @@ class Snapshot:
         status = self.status
         placed = status.condition(names.SandboxCondition.PLACED)
         if not _is_true(placed):
-            reason, message = (
-                (placed.reason, placed.message) if placed else ("", "the operator has written no status yet")
-            )
+            reason = placed.reason if placed else ""
+            message = placed.message if placed else "the operator has written no status yet"
             rejected = status.placement.rejected if status.placement is not None else {}
             text = f"has no node after {seconds:g} s: {_joined(reason, message)}"
             return SandboxNotPlaced(self.namespace, self.name, text, reason=reason, message=message, rejected=rejected)
         ready = status.condition(names.SandboxCondition.READY)
-        reason, message = (ready.reason, ready.message) if ready is not None else ("", "")
+        reason = ready.reason if ready else ""
+        message = ready.message if ready else ""
         where = f"{status.phase or 'Pending'} on {status.node_name}" if status.node_name else status.phase or "Pending"
         text = f"is not {milestone} after {seconds:g} s but {where}: {_joined(reason, message)}".rstrip(": ")
         kind = SandboxTimeout if milestone == "finished" else SandboxNotReady

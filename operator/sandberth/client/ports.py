@@ -184,7 +184,8 @@ async def _receive(socket: PingingWebSocket, writer: asyncio.StreamWriter, sendi
         if message.type is not aiohttp.WSMsgType.BINARY:
             cause = f": {message.data}" if message.data else ""
             raise PortError(f"the connection broke, so data may be missing{cause}")
-        channel, content = message.data[:1], message.data[1:]
+        channel = message.data[:1]
+        content = message.data[1:]
         if channel not in opened:
             opened.add(channel)
         elif channel == _DATA:
@@ -198,7 +199,8 @@ async def _first_failure(socket: PingingWebSocket) -> str | None:
     """Return the node's failure, or None as soon as data arrives or the websocket ends."""
     opened: set[bytes] = set()
     while (message := await socket.receive(_EXPLAIN_SECONDS)).type is aiohttp.WSMsgType.BINARY:
-        channel, content = message.data[:1], message.data[1:]
+        channel = message.data[:1]
+        content = message.data[1:]
         if channel in opened:
             return None if channel == _DATA else _failure_of(content)
         opened.add(channel)

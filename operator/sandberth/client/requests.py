@@ -82,7 +82,8 @@ class Requests:
 
         `rebuild` returns a fresh body for each send, because the request may wait long for the concurrency limit.
         """
-        namespace, name = body["metadata"]["namespace"], body["metadata"]["name"]
+        namespace = body["metadata"]["namespace"]
+        name = body["metadata"]["name"]
         manager = f"sandberth-python-{secrets.token_hex(8)}"
         params = {"fieldManager": manager, "fieldValidation": "Strict"}
         path = sandbox_path(namespace)
@@ -133,7 +134,8 @@ class Requests:
                 if not error.gone or not page_params.get("continue"):
                     raise
                 # The API server's pagination token has expired, so start again at the first page.
-                found, page_params["continue"] = [], ""
+                found = []
+                page_params["continue"] = ""
                 continue
             found += page.get("items") or ()
             page_params["continue"] = page["metadata"].get("continue") or ""
@@ -144,7 +146,8 @@ class Requests:
         self, namespace: str, name: str, uid: str, spec: dict[str, Any], *, needs_slot: bool = True
     ) -> dict[str, Any]:
         """Change fields of the spec and return the Sandbox. Raises SandboxNotFound, also if it has another UID."""
-        path, body = sandbox_path(namespace, name), {"metadata": {"uid": uid}, "spec": spec}
+        path = sandbox_path(namespace, name)
+        body = {"metadata": {"uid": uid}, "spec": spec}
         params = {"fieldManager": "sandberth-python", "fieldValidation": "Strict"}
 
         async def send(connection: Connection) -> dict[str, Any]:

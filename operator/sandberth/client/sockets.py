@@ -52,7 +52,8 @@ class Sockets:
             raise SandboxNotRunning(self.namespace, self.name, f"has no running container: {pod.ending}")
         path = f"{pod.path}/{subresource}"
         connection = await self.requests.connection()
-        failures, last_error = 0, None
+        failures = 0
+        last_error = None
         try:
             async with asyncio.timeout(self.requests.timeout_seconds):
                 while True:
@@ -63,7 +64,8 @@ class Sockets:
                     except (ApiError, NotConnected) as error:
                         if isinstance(error, ApiError) and error.status not in _BUSY_CODES:
                             raise self._rejection(error, subresource) from error
-                        failures, last_error = failures + 1, error
+                        failures = failures + 1
+                        last_error = error
                         await asyncio.sleep(client_pause(error, failures))
                     await self.locator.confirm(pod)
         except TimeoutError as error:

@@ -79,7 +79,8 @@ class Mailbox:
         await self._arrival.wait()
         if self._error is not None:
             raise self._error
-        update, self._update = self._update or READ_AGAIN, None
+        update = self._update or READ_AGAIN
+        self._update = None
         self._arrival.clear()
         return update
 
@@ -139,7 +140,8 @@ class Follower:
                 await self.stop()
 
     async def stop(self) -> None:
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         if task is not None:
             await cancel(task)
 

@@ -44,7 +44,8 @@ class Api:
 
     def __init__(self, client: Client, metrics: Metrics, sandboxes_at_once: int = 96) -> None:
         self.client = client
-        self.creates, self.deletes = Limiter(max(1, sandboxes_at_once // 2)), Limiter(max(1, sandboxes_at_once // 4))
+        self.creates = Limiter(max(1, sandboxes_at_once // 2))
+        self.deletes = Limiter(max(1, sandboxes_at_once // 4))
         self._metrics = metrics
         # After the API server has rejected blockOwnerDeletion, owner references are sent without it until this time.
         self._block_owners_from_s = 0.0
@@ -60,7 +61,8 @@ class Api:
 
     async def list_pod_events(self, namespace: str, reason: str) -> dict[str, PodEvents]:
         """Return the kubelets' Events with this reason in a namespace, by the Pod's UID."""
-        path, found = path_of("", "v1", "events", namespace=namespace), dict[str, PodEvents]()
+        path = path_of("", "v1", "events", namespace=namespace)
+        found = dict[str, PodEvents]()
         for event in await list_objects(self.client, path, {"fieldSelector": f"reason={reason},source=kubelet"}):
             uid = event["involvedObject"].get("uid", "")
             earlier = found[uid].times if uid in found else 0
@@ -81,7 +83,8 @@ class Api:
         return await self._send_owned(body, lambda pod: self._post_pod(pod, {"dryRun": "All"}))
 
     async def bind_pod(self, binding: dict[str, Any]) -> None:
-        namespace, name = binding["metadata"]["namespace"], binding["metadata"]["name"]
+        namespace = binding["metadata"]["namespace"]
+        name = binding["metadata"]["name"]
         request = self.client.post(pod_path(namespace, name, "binding"), binding)
         await self._write("create", "pods/binding", _paced(request, self.creates, namespace))
 
@@ -127,7 +130,8 @@ class Api:
 
     async def ensure_configmap(self, body: dict[str, Any]) -> None:
         """Create a ConfigMap unless it exists."""
-        namespace, name = body["metadata"]["namespace"], body["metadata"]["name"]
+        namespace = body["metadata"]["namespace"]
+        name = body["metadata"]["name"]
         if await self.get(configmap_path(namespace, name)) is None:
             await self._write("create", "configmaps", self._post(configmap_path(namespace), body))
 
@@ -172,7 +176,8 @@ class Api:
 
     async def write_network_policy(self, body: dict[str, Any], *, is_new: bool) -> dict[str, Any]:
         """Create a NetworkPolicy, or replace the spec of the existing one. Its labels and annotations are kept."""
-        namespace, name = body["metadata"]["namespace"], body["metadata"]["name"]
+        namespace = body["metadata"]["namespace"]
+        name = body["metadata"]["name"]
         if is_new:
             try:
                 return await self._write("create", NETWORK_POLICIES, self._post(network_policy_path(namespace), body))
@@ -180,7 +185,8 @@ class Api:
                 if not error.already_exists:
                     raise
         # A JSON patch replaces the NetworkPolicy's whole spec. A merge patch would keep fields that others have added.
-        path, patch = network_policy_path(namespace, name), [{"op": "add", "path": "/spec", "value": body["spec"]}]
+        path = network_policy_path(namespace, name)
+        patch = [{"op": "add", "path": "/spec", "value": body["spec"]}]
         request = self.client.patch(path, patch, content_type=JSON_PATCH)
         return whole_object(await self._write("patch", NETWORK_POLICIES, request), "PATCH", path)
 
@@ -219,7 +225,8 @@ class Api:
 
     async def _post_pod(self, pod: dict[str, Any], params: Params, warnings: list[str] | None = None) -> Any:
         namespace = pod["metadata"]["namespace"]
-        path, params = pod_path(namespace), {**params, "fieldValidation": "Strict"}
+        path = pod_path(namespace)
+        params = {**params, "fieldValidation": "Strict"}
         request = self.client.request("POST", path, params=params, body=pod, warnings=warnings)
         return await _paced(request, self.creates, namespace)
 
@@ -257,7 +264,8 @@ class Api:
 async def _paced(request: Awaitable[R], limiter: Limiter, namespace: str) -> R:
     """Await a request, and adjust a limiter to how it went."""
     began = time.monotonic()
-    is_busy, webhook_failure = False, ""
+    is_busy = False
+    webhook_failure = ""
     try:
         return await request
     except SandberthError as error:

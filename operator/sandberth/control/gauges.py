@@ -55,9 +55,11 @@ class Gauges(Collector):
             "sandberth_sandboxes", "Sandboxes, by phase.", "phase", [(p, phases[p]) for p in (NEW, *map(str, Phase))]
         )
         reasons = [str(each) for each in PlacedReason if each not in {PlacedReason.PLACED, PlacedReason.SUSPENDED}]
-        counts, waits = dict.fromkeys(reasons, 0), dict.fromkeys(reasons, 0.0)
+        counts = dict.fromkeys(reasons, 0)
+        waits = dict.fromkeys(reasons, 0.0)
         for reason, count, longest in self.phase_counts.waiting():
-            counts[reason], waits[reason] = count, longest
+            counts[reason] = count
+            waits[reason] = longest
         text = "Pending Sandboxes, by the reason of their condition Placed."
         yield _by("sandberth_sandboxes_waiting", text, "reason", counts.items())
         text = "Longest current wait of a Sandbox, by reason."
@@ -99,7 +101,8 @@ class Gauges(Collector):
         )
 
     def _nodes(self) -> Iterator[Metric]:
-        state, now_s = self.state, self.state.now_s()
+        state = self.state
+        now_s = self.state.now_s()
         accounts = list(state.ledger.accounts())
         eligible = [node.account for node in state.fleet.nodes.values() if node.unschedulable_reason is None]
         fresh = sum(now_s <= account.last_report.counts_until_s for account in eligible)

@@ -58,7 +58,8 @@ class PodShape:
 def effective_requests(pod: PodShape) -> Requests:
     """Return what one Pod requests in total. Raises QuantityError on a malformed quantity."""
     sums = _pod_sums(pod)
-    cpu, memory = sums.pop("cpu", 0), sums.pop("memory", 0)
+    cpu = sums.pop("cpu", 0)
+    memory = sums.pop("memory", 0)
     ephemeral_storage = sums.pop("ephemeral-storage", 0)
     return Requests(
         cpu_millicores=cpu,
@@ -91,7 +92,8 @@ def _memory_burst(pod: PodShape, requested_bytes: int) -> int:
     def at_limit(container: Container) -> Container:
         return replace(container, requests={}) if _may_burst(container) else container
 
-    containers, init_containers = [*map(at_limit, pod.containers)], [*map(at_limit, pod.init_containers)]
+    containers = [*map(at_limit, pod.containers)]
+    init_containers = [*map(at_limit, pod.init_containers)]
     own = {"memory": pod.limits["memory"]} if "memory" in pod.limits else {}
     most = _pod_sums(PodShape(containers, init_containers, requests=own, overhead=pod.overhead)).get("memory", 0)
     return max(0, most - requested_bytes)

@@ -130,7 +130,8 @@ def _parsed(text: str, loader: type[_Loader]) -> list[Any]:
 
 
 def _json_values(text: str) -> Iterator[Any]:
-    position, decoder = 0, json.JSONDecoder()
+    position = 0
+    decoder = json.JSONDecoder()
     while position < len(text):
         value, end = decoder.raw_decode(text, position)
         yield value

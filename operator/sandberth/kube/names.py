@@ -161,7 +161,8 @@ class Reason(StrEnum):
 
     def __new__(cls, value: str, meaning: str = "") -> Self:
         member = str.__new__(cls, value)
-        member._value_, member.meaning = value, meaning
+        member._value_ = value
+        member.meaning = meaning
         return member
 
 

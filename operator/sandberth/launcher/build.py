@@ -17,7 +17,8 @@ def build(destination: Path = _FOLDER) -> None:
     with tempfile.TemporaryDirectory() as cache:
         environment = os.environ | {"ZIG_GLOBAL_CACHE_DIR": cache, "ZIG_LOCAL_CACHE_DIR": cache}
         for architecture, target in _TARGETS.items():
-            compiled, installed = Path(cache) / architecture, destination / architecture
+            compiled = Path(cache) / architecture
+            installed = destination / architecture
             argv = [sys.executable, "-m", "ziglang", "build-exe", "-target", target, "-mcpu=baseline", "-OReleaseSmall"]
             argv += ["-fstrip", "-fno-compiler-rt", f"-femit-bin={compiled}"]
             argv += ["-cflags", *_C_FLAGS, "--", str(_FOLDER / "launcher.c")]

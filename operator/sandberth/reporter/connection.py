@@ -150,7 +150,8 @@ class _Http(HTTPConnection):
 
 
 def _whole_body(response: HTTPResponse) -> bytes:
-    pieces, size = [], 0
+    pieces = []
+    size = 0
     while piece := response.read(_PIECE_BYTES):
         pieces.append(piece)
         size += len(piece)

@@ -138,7 +138,8 @@ class KubeletReporter:
             report["sandboxMemory"] = sandbox_memory((*earlier_pods, *pods), usage.pod_memory)
         outcome = await self.writer.write(capacity, lambda: report)
         if outcome is Outcome.WRITTEN:
-            self._seen, self._unready = capacity, None
+            self._seen = capacity
+            self._unready = None
             self.written += 1
             self._reports.end()
             return

@@ -90,11 +90,13 @@ class Writer:
         if history is None or history.other is None:
             return False
         if history.other != (current.epoch, current.sequence):
-            history.other, history.other_seen_s = (current.epoch, current.sequence), self._clock()
+            history.other = (current.epoch, current.sequence)
+            history.other_seen_s = self._clock()
         if self._clock() - history.other_seen_s <= _SILENT_INTERVALS * current.interval_seconds:
             return True
         LOG.info("The other reporter of node %s is silent; this one reports it again.", current.name)
-        history.other, history.epoch = None, 0
+        history.other = None
+        history.epoch = 0
         return False
 
     def forget(self, uid: str) -> None:
@@ -156,7 +158,8 @@ class Writer:
     def _is_overtaken(self, history: History, current: Capacity) -> bool:
         if not history.epoch or current.epoch <= history.epoch:
             return False
-        history.other, history.other_seen_s = (current.epoch, current.sequence), self._clock()
+        history.other = (current.epoch, current.sequence)
+        history.other_seen_s = self._clock()
         LOG.warning(
             "Another reporter has taken over node %s (epoch %d, ours was %d); this one leaves the node to it.",
             current.name,

@@ -66,7 +66,8 @@ class Shell:
 
 def copied_checkout(folder: Path) -> Path:
     """Copy all files that git does not ignore, and add a .venv that links to the current virtual environment."""
-    checkout, venv = folder / "sandberth", folder / "sandberth" / ".venv"
+    checkout = folder / "sandberth"
+    venv = folder / "sandberth" / ".venv"
     listed = subprocess.run(
         ["git", "-c", "safe.directory=*", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
         cwd=ROOT,

@@ -86,15 +86,13 @@ def _settled(node_group: NodeGroup, prefix: str, count: int) -> int:
 
 def _mixed_nodes(node_group: NodeGroup, objects: Objects, operator: OperatorProgram) -> None:
     """Add nodes that cover everything that restricts placement: limits, other Pods, taints, reports and a cordon."""
-    pods, sandboxes, generous, foreign, tainted, cordoned, stale = (
-        node_group.add_node(cpu="4", memory="16Gi", pods=3, labels={"zone": "a"}),
-        node_group.add_node(cpu="4", memory="16Gi", labels={"zone": "a"}),
-        node_group.add_node(cpu="2", memory="16Gi", labels={"zone": "b"}),
-        node_group.add_node(cpu="2", memory="8Gi", labels={"zone": "a"}),
-        node_group.add_node(taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}]),
-        node_group.add_node(),
-        node_group.add_node(cpu="1", memory="4Gi", labels={"zone": "b"}),
-    )
+    pods = node_group.add_node(cpu="4", memory="16Gi", pods=3, labels={"zone": "a"})
+    sandboxes = node_group.add_node(cpu="4", memory="16Gi", labels={"zone": "a"})
+    generous = node_group.add_node(cpu="2", memory="16Gi", labels={"zone": "b"})
+    foreign = node_group.add_node(cpu="2", memory="8Gi", labels={"zone": "a"})
+    tainted = node_group.add_node(taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}])
+    cordoned = node_group.add_node()
+    stale = node_group.add_node(cpu="1", memory="4Gi", labels={"zone": "b"})
     reporter = ManualReporter(node_group, objects, operator)
     reporter.report(pods, 1, 1, "1")
     reporter.report(stale, 1, 1, "1")  # The node report has an old timestamp, so it counts as stale.
@@ -139,7 +137,8 @@ def test_what_if_command_predicts_how_many_sandboxes_start_at_once_if_nodes_limi
     node_group: NodeGroup, objects: Objects, flags: Flags, ask: Ask
 ) -> None:
     flags(best_of_k_too_many_starting="true", max_starting_instances_per_node="2")
-    own_cap, _ = node_group.add_node(cpu="1"), node_group.add_node(cpu="1")  # Four Sandboxes of 1 CPU fit on each node.
+    own_cap = node_group.add_node(cpu="1")
+    node_group.add_node(cpu="1")  # Four Sandboxes of 1 CPU fit on each node.
     node_group.limit(own_cap, maxStarting=1)
 
     answer = _what_if(ask, node_group, "1", "1Gi", 10)
@@ -242,7 +241,8 @@ def test_explain_command_shows_the_recorded_decision_to_a_user_who_cannot_read_n
 def test_explain_command_shows_the_placement_decision_and_why_nodes_were_rejected(
     node_group: NodeGroup, ask: Ask
 ) -> None:
-    small, tainted = node_group.add_node(memory="4Gi"), node_group.add_node()
+    small = node_group.add_node(memory="4Gi")
+    tainted = node_group.add_node()
     node_group.set_node(tainted, taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}])
     node_group.wait_unschedulable(tainted)
     node_group.apply("runs", an_image_spec("1", "3Gi"))

@@ -46,7 +46,8 @@ def test_sandboxes_kept_alive_by_a_client_process_are_deleted_only_after_that_pr
         changes = client.watch()
         next(changes)
         script.kill()
-    killed, ends = time.time(), []
+    killed = time.time()
+    ends = []
 
     for change, box in changes:
         if change == "DELETED":
@@ -156,7 +157,8 @@ def test_client_refuses_to_modify_a_sandbox_that_was_recreated_since_the_client_
 
 
 def test_client_map_limits_concurrency_keeps_the_result_order_and_shows_progress(client, capsys, monkeypatch):
-    together, counts = threading.Barrier(3, timeout=60), []
+    together = threading.Barrier(3, timeout=60)
+    counts = []
 
     def job(box, number):
         together.wait()

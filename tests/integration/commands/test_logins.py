@@ -43,7 +43,8 @@ class Plugin:
     """A login plugin that prints the certificate that was last issued, and counts its runs."""
 
     def __init__(self, cluster, folder):
-        self._cluster, self._folder = cluster, folder
+        self._cluster = cluster
+        self._folder = folder
 
     def kubeconfig(self, **more):
         script = f"cd {self._folder}; echo >> runs; cat credential"
@@ -54,9 +55,11 @@ class Plugin:
         return len((self._folder / "runs").read_text())
 
     def issue(self, subject, *, days=1, **status):
-        ca_file, pem = self._cluster.ca_file, serialization.Encoding.PEM
+        ca_file = self._cluster.ca_file
+        pem = serialization.Encoding.PEM
         issuer = x509.load_pem_x509_certificate(ca_file.read_bytes()).subject
-        key, end = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC) + timedelta(days=days)
+        key = ec.generate_private_key(ec.SECP256R1())
+        end = datetime.now(UTC) + timedelta(days=days)
         name = x509.Name.from_rfc4514_string(subject)
         certificate = x509.CertificateBuilder(issuer, name, key.public_key(), 1, end - timedelta(days=2), end).sign(
             serialization.load_pem_private_key(ca_file.with_suffix(".key").read_bytes(), None), hashes.SHA256()
@@ -83,7 +86,8 @@ class Paths:
     NAMES = ("request", "watch", "logs", "exec", "portforward", "reporter", "python")
 
     def __init__(self, client, python_client):
-        self._client, self._python_client = client, python_client
+        self._client = client
+        self._python_client = python_client
         self._reporter = Connection(client.access, 60)
 
     async def user_of(self, name):
@@ -190,7 +194,8 @@ async def test_plugin_certificate_that_the_api_server_rejects_is_replaced_once_a
 async def test_kopf_renews_an_expired_plugin_certificate_without_a_401_and_keeps_watching(
     plugin, objects, namespace, no_operator, monkeypatch
 ):
-    settings, stores = kopfrunner.settings_for(Settings()), Stores()
+    settings = kopfrunner.settings_for(Settings())
+    stores = Stores()
     settings.watching.server_timeout = 1
     monkeypatch.setattr(kopfrunner, "settings_for", lambda _: settings)
     monkeypatch.setattr(kopfrunner, "_SHORTEST_LOGIN_SECONDS", 0.9)

@@ -49,10 +49,8 @@ def test_what_if_command_accepts_exactly_the_files_that_kubectl_accepts(sandbert
     file = tmp_path / "box.yaml"
     file.write_bytes(content)
 
-    ours, theirs = (
-        sandberth("what-if", "-f", str(file)),
-        kubectl("apply", "--dry-run=server", "-f", str(file), check=False),
-    )
+    ours = sandberth("what-if", "-f", str(file))
+    theirs = kubectl("apply", "--dry-run=server", "-f", str(file), check=False)
 
     assert (ours.returncode == 0) == (theirs.returncode == 0), theirs.stderr
     assert words in ours.stdout + ours.stderr
@@ -80,7 +78,8 @@ def test_cli_warns_about_a_setting_in_the_wrong_namespace_and_about_very_low_cpu
     objects.patch("NodeCapacity", "node-0", {"spec": {"overcommitPercent": 2}})
     try:
         assert "set 400" in sandberth("flags", "set", "best-of-k-max-overcommit=4").stderr
-        shown, found = sandberth("flags").stderr, sandberth("doctor", "-o", "json").stdout
+        shown = sandberth("flags").stderr
+        found = sandberth("doctor", "-o", "json").stdout
         wait_for(
             lambda: (
                 {

@@ -188,7 +188,8 @@ def test_standby_takes_over_from_a_killed_leader_when_the_lease_expires(
 def test_waiting_sandboxes_keep_their_order_under_a_new_leader(
     replicas: Replicas, cluster: LocalCluster, objects: Objects, sandboxes: Sandboxes, limit: str
 ) -> None:
-    leader, namespace = replicas.leader(), sandboxes.namespace
+    leader = replicas.leader()
+    namespace = sandboxes.namespace
     order = [f"box-{number}" for number in range(5, 0, -1)]  # A list has the youngest first.
     with node_group_in(cluster, objects, namespace, replicas.other(leader)) as node_group:
         node_group.add_node(memory="1Gi" if limit == "node" else "16Gi")

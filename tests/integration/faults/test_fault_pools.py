@@ -104,7 +104,8 @@ def test_sandbox_claims_no_warm_pod_if_a_request_to_create_its_own_pod_may_still
 
     pool.patch(ready=0)
     pool.full()
-    (rule,) = faulty.proxy.rules = [Rule(Fault.DROP, **CREATE)]
+    rule = Rule(Fault.DROP, **CREATE)
+    faulty.proxy.rules = [rule]
     sandboxes.apply("second")
     wait_for(lambda: rule.fired)
     assert sandboxes.status("second")["placement"]["coldAttempt"] == 1

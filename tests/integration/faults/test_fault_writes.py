@@ -151,7 +151,8 @@ def test_pod_of_a_deleted_sandbox_is_removed_despite_a_transient_delete_error(
 def test_pending_sandbox_causes_no_repeated_writes_while_nothing_changes(sandboxes: Sandboxes, faulty: Faulty) -> None:
     sandboxes.apply(spec=an_image_spec("100m", "900Ti"))
     sandboxes.has_reason("Placed", "NoEligibleNode")
-    before, slow = Counter(faulty.proxy.asked), slow_creates(faulty.program)
+    before = Counter(faulty.proxy.asked)
+    slow = slow_creates(faulty.program)
 
     sandboxes.apply("later")
     ready_pod(sandboxes, "later")
@@ -214,7 +215,8 @@ def test_a_webhook_that_is_down_or_slow_delays_a_sandbox_and_does_not_fail_it(
     sandboxes: Sandboxes, faulty: Faulty, history: History, kubectl: Kubectl, trouble: str
 ) -> None:
     objects = sandboxes.objects
-    kind, name = "ValidatingWebhookConfiguration", f"hook-{sandboxes.namespace}"
+    kind = "ValidatingWebhookConfiguration"
+    name = f"hook-{sandboxes.namespace}"
 
     def is_called() -> bool:
         dry_run = kubectl("run", "dry", "--image=x", "--dry-run=server", "-n", sandboxes.namespace, check=False)

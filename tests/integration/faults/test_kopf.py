@@ -36,7 +36,8 @@ async def running_kopf(access, stores):
 
 
 async def test_kopf_delivers_listed_added_and_deleted_sandboxes(cluster, objects, namespace, no_operator):
-    sandboxes, stores = Sandboxes(objects, namespace), Stores()
+    sandboxes = Sandboxes(objects, namespace)
+    stores = Stores()
     listed = sandboxes.apply("listed")
 
     async with running_kopf(cluster_access(cluster.kubeconfig), stores):
@@ -47,14 +48,16 @@ async def test_kopf_delivers_listed_added_and_deleted_sandboxes(cluster, objects
 
 
 async def test_kopf_leaves_no_task_running_after_one_of_its_watches_fails(cluster):
-    state, listed = State(Settings(), Mock(), Mock()), set()
+    state = State(Settings(), Mock(), Mock())
+    listed = set()
 
     def fail_at_the_last_list(resource):
         listed.add(resource)
         if listed >= {"nodes", "nodecapacities"}:
             raise LookupError
 
-    handlers, access = [NodeController(state, Mock(), Mock()).register], cluster_access(cluster.kubeconfig)
+    handlers = [NodeController(state, Mock(), Mock()).register]
+    access = cluster_access(cluster.kubeconfig)
     before = asyncio.all_tasks()
 
     with pytest.raises(LookupError):

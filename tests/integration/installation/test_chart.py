@@ -364,7 +364,8 @@ def test_chart_and_kustomize_render_the_same_scheduler_installation_for_the_olde
 def test_enabling_the_scheduler_in_the_chart_gives_operator_and_reporter_no_new_permission_or_port(
     helm: Helm,
 ) -> None:
-    off, on = by_name(helm.render({})), by_name(helm.render(SCHEDULER))
+    off = by_name(helm.render({}))
+    on = by_name(helm.render(SCHEDULER))
 
     added = [on.pop(name) for name in on.keys() - off.keys()]
     del on[OPERATOR]["spec"]["template"]["spec"]["containers"][0]["env"]

@@ -96,7 +96,8 @@ def test_helm_release_installs_upgrades_and_uninstalls_and_the_upgrade_keeps_man
     values: dict[str, Any] = {"crds": {"keep": False}, "reporter": {"source": "api"}}
     values |= {each: {"enabled": True} for each in ("networkPolicy", "grafanaDashboard")}
     package = make_release(tmp_path / "release") / CHART_PACKAGE
-    upgrade, where = ("upgrade", RELEASE, str(package)), f"--namespace={ELSEWHERE}"
+    upgrade = ("upgrade", RELEASE, str(package))
+    where = f"--namespace={ELSEWHERE}"
 
     notes = helm.with_values(("install", *upgrade[1:]), values, where, "--create-namespace", *WAIT).stdout
     assert f"kubectl label namespace {ELSEWHERE} pod-security.kubernetes.io/enforce=restricted" in notes
@@ -215,7 +216,8 @@ def test_documented_helm_commands_work_on_a_cluster_where_sandberth_was_installe
         "--ignore-not-found",
     )
     install, label = documented("With Helm")
-    (adopt,), (upgrade,) = documented("Move to Helm"), documented("With Helm", "upgrade.md")
+    (adopt,) = documented("Move to Helm")
+    (upgrade,) = documented("With Helm", "upgrade.md")
     deployment = ("get", "deployment/sandberth-operator", "-n", names.NAMESPACE, "-o", "jsonpath={.metadata.uid}")
     image = (*deployment[:-1], "jsonpath={.spec.template.spec.containers[0].image}")
 

@@ -47,7 +47,8 @@ class UpgradeCluster:
 
     def assert_objects_unchanged(self, program, sandboxes):
         """Start an operator, and fail if it writes to an existing object or cannot read one."""
-        since, before = self.audit.position(), self.versions()
+        since = self.audit.position()
+        before = self.versions()
 
         program.restart()
         self.new += 1
@@ -236,7 +237,8 @@ def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting
 @pytest.mark.parametrize("release", RELEASES)
 def test_earlier_release_manages_objects_stored_by_this_version_after_a_rollback(upgrade_cluster, source_of, release):
     source = source_of(release)
-    now, then = upgrade_cluster.operator("now"), upgrade_cluster.operator("then", PYTHONPATH=str(source / "operator"))
+    now = upgrade_cluster.operator("now")
+    then = upgrade_cluster.operator("then", PYTHONPATH=str(source / "operator"))
     try:
         now.restart()
         sandboxes = released.a_home(upgrade_cluster.objects, "stored-now")
@@ -255,7 +257,8 @@ def test_earlier_release_manages_objects_stored_by_this_version_after_a_rollback
 
 
 def test_sandbox_and_pool_with_a_fractional_cpu_run_and_are_still_managed_after_a_rollback(upgrade_cluster, source_of):
-    cluster, objects = upgrade_cluster.cluster, upgrade_cluster.objects
+    cluster = upgrade_cluster.cluster
+    objects = upgrade_cluster.objects
     source = source_of("0325cd4d")
     now = upgrade_cluster.operator("now")
     then = upgrade_cluster.operator("then", PYTHONPATH=str(source / "operator"))
@@ -322,7 +325,8 @@ SETUID = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "allow_privi
 def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installed_manifests_are_outdated(
     upgrade_cluster, source_of
 ):
-    cluster, old = upgrade_cluster.cluster, source_of("77b0173")
+    cluster = upgrade_cluster.cluster
+    old = source_of("77b0173")
     run_kubectl(cluster, "apply", "-k", str(old / "manifests/overlays/local"))
     sandboxes = released.a_home(upgrade_cluster.objects, "closed")
     program = upgrade_cluster.operator("now")
@@ -395,12 +399,15 @@ def test_client_raises_if_the_operator_is_too_old_to_isolate_the_network_of_a_sa
 
 def test_new_fields_are_never_silently_ignored_during_or_after_an_upgrade_of_the_operator(shared_cluster, source_of):
     old = shared_cluster.operator("then", PYTHONPATH=str(source_of("77b0173") / "operator"))
-    new, objects = shared_cluster.operator("now"), shared_cluster.objects
+    new = shared_cluster.operator("now")
+    objects = shared_cluster.objects
     objects.create(
         {"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "gvisor"}, "handler": "runsc"}
     )
-    sandboxes, other = released.a_home(objects, "runtime"), released.a_home(objects, "annotated")
-    template, annotations = SMALL | {"runtimeClassName": "gvisor"}, {names.REQUIRES_RUNTIME_CLASS_ANNOTATION: "true"}
+    sandboxes = released.a_home(objects, "runtime")
+    other = released.a_home(objects, "annotated")
+    template = SMALL | {"runtimeClassName": "gvisor"}
+    annotations = {names.REQUIRES_RUNTIME_CLASS_ANNOTATION: "true"}
     with Client(kubeconfig=shared_cluster.cluster.kubeconfig, namespace="runtime") as client, ExitStack() as stack:
         stack.callback(old.kill)
         stack.callback(new.kill)
@@ -431,7 +438,8 @@ def test_new_fields_are_never_silently_ignored_during_or_after_an_upgrade_of_the
 
 def test_old_and_current_cli_can_both_set_and_show_flags_with_either_operator_release(shared_cluster, source_of):
     old = {"PYTHONPATH": str(source_of("77b0173") / "operator")}
-    alpha, values = "best-of-k-alpha", iter(range(1, 100))
+    alpha = "best-of-k-alpha"
+    values = iter(range(1, 100))
 
     def flags(environment, *arguments):
         command = [

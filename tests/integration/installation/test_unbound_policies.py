@@ -23,7 +23,9 @@ class Pods:
     """Creates Pods as the administrator, and writes to them as the operator. A write returns its rejection, or ""."""
 
     def __init__(self, objects, kubectl, namespace):
-        self.objects, self.kubectl, self.namespace = objects, kubectl, namespace
+        self.objects = objects
+        self.kubectl = kubectl
+        self.namespace = namespace
         self.node = objects.list("Node")[0]["metadata"]["name"]
 
     def create(self, name="own", *, labels=ATTEMPT, owner=None, **spec):

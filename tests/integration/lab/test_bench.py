@@ -99,7 +99,8 @@ def test_bench_compares_sandboxes_pods_and_jobs_and_cleans_up_afterwards(
     )
 
     assert code == 0, errors
-    document, lines = bench.document, bench.lines
+    document = bench.document
+    lines = bench.lines
     assert [(run["target"], run["kind"], run["repeat"]) for run in document["runs"]] == [
         ("sandbox", "burst", 0),
         ("pod", "burst", 0),

@@ -173,7 +173,8 @@ def test_dashboard_controls_are_reachable_by_tab_in_order_with_a_visible_focus(
 
     with visit(browser, server.url) as visitor:
         visitor.is_live()
-        page, order = visitor.page, []
+        page = visitor.page
+        order = []
         for _ in range(6):
             page.keyboard.press("Tab")
             seen = page.evaluate(

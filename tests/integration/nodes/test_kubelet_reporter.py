@@ -21,7 +21,8 @@ from tests.kubelet_documents import a_pod_document, a_pod_list, a_summary
 
 pytestmark = pytest.mark.integration
 
-OWN, OTHER = "node-4", "node-5"
+OWN = "node-4"
+OTHER = "node-5"
 Start = Callable[..., Program]
 
 

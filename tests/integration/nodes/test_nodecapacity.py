@@ -37,7 +37,8 @@ def test_every_node_is_the_owner_of_its_nodecapacity(node_group: NodeGroup, obje
     }
 
     for node in objects.list("Node"):
-        name, uid = node["metadata"]["name"], node["metadata"]["uid"]
+        name = node["metadata"]["name"]
+        uid = node["metadata"]["uid"]
         assert owners[name] == [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid}]
 
 

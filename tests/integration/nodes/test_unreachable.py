@@ -78,7 +78,8 @@ def test_node_with_flapping_readiness_causes_no_pod_to_be_deleted_or_replaced(
     sandboxes.has_phase("Running", "runs")
     sandboxes.has_phase("Starting", "starts")
     node_group.add_node()
-    before, since = {name: uid_of(sandboxes.pod(name)) for name in ("runs", "starts")}, audit.position()
+    before = {name: uid_of(sandboxes.pod(name)) for name in ("runs", "starts")}
+    since = audit.position()
 
     for _ in range(FLAPS):
         set_node_ready(sandboxes.objects, node, ready)
@@ -111,7 +112,8 @@ def test_sandbox_reports_node_unreachable_when_node_readiness_becomes_unknown(
 def test_pod_stuck_terminating_on_a_dead_node_is_replaced_only_after_a_force_delete(
     sandboxes: Sandboxes, node_group: NodeGroup, audit: AuditLog, stuck: str
 ) -> None:
-    since, pod = audit.position(), sandboxes.pod()
+    since = audit.position()
+    pod = sandboxes.pod()
 
     sandboxes.delete_pod()
 

@@ -23,9 +23,11 @@ def test_force_deleted_pod_that_its_node_still_reports_is_counted_as_a_zombie_an
     node_group.apply("box", an_image_spec(cpu="2", memory="1Gi", recovery="Never"))
     node_group.running("box")
     listed = [f"{node_group.pod('box')['metadata']['labels'][names.ATTEMPT_LABEL]} 2000 1073741824"]
-    reporter, numbers = ManualReporter(node_group, objects, operator), iter(range(1, 100))
+    reporter = ManualReporter(node_group, objects, operator)
+    numbers = iter(range(1, 100))
     reporter.report(node, 1, next(numbers), "2", sandboxes=listed)
-    before, logged = zombies(operator), len(operator.log.read_text())
+    before = zombies(operator)
+    logged = len(operator.log.read_text())
 
     objects.delete("Pod", "box", node_group.namespace, gracePeriodSeconds=0)
     wait_for(lambda: node_group.status("box")["phase"] == "Failed", what="the Sandbox reports its lost Pod")

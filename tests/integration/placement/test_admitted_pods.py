@@ -54,7 +54,8 @@ def test_burst_wastes_at_most_one_pod_if_admission_adds_a_node_selector(
     node_group.add_nodes(3)
     node = node_group.add_node(cpu="64", memory="256Gi", labels={"example.com/team": namespace})
     admission_adds("/spec/nodeSelector", {"example.com/team": namespace}, "example.com/team")
-    sandboxes, since = Sandboxes(objects, namespace), audit.position()
+    sandboxes = Sandboxes(objects, namespace)
+    since = audit.position()
     operator.kill()  # It then finds the whole burst at once.
     apply_all(sandboxes, kubectl, 30, {})
     operator.restart()
@@ -92,7 +93,8 @@ def test_sandbox_gets_its_node_once_a_scheduling_gate_is_removed(node_group, adm
 
 
 def test_image_locality_uses_the_name_that_admission_gives_the_image(node_group, admission_adds, objects, namespace):
-    image, (node, *_) = f"mirror.example.com/{namespace}:1", node_group.add_nodes(6, cpu="16", memory="64Gi")
+    image = f"mirror.example.com/{namespace}:1"
+    node, *_ = node_group.add_nodes(6, cpu="16", memory="64Gi")
     admission_adds("/spec/containers/0/image", image, image)
     node_group.apply("first", an_image_spec() | {"placement": {"preferredNode": node}})
     node_group.running("first")

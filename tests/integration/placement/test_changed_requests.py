@@ -28,7 +28,8 @@ def sandboxes(objects: Objects, namespace: str, operator: OperatorProgram) -> Sa
 @pytest.fixture
 def hook(objects: Objects, namespace: str, kubectl: Kubectl, tmp_path: Path) -> Hook:
     """A context manager for a webhook that sets the resources of the first container of every new Pod."""
-    metadata, containers = {"name": "dry", "namespace": namespace}, [{"name": "main", "image": "busybox"}]
+    metadata = {"name": "dry", "namespace": namespace}
+    containers = [{"name": "main", "image": "busybox"}]
     pod = json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": containers}})
 
     def acts() -> bool:

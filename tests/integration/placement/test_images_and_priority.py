@@ -52,7 +52,8 @@ def test_sandboxes_start_on_the_node_that_has_their_image_unless_image_locality_
     def found():
         return value_of(operator.metrics(), "sandberth_placement_images_total", presence="present")
 
-    before, spec = found(), an_image_spec(image=node_group.namespace)
+    before = found()
+    spec = an_image_spec(image=node_group.namespace)
     for name in ("a", "b"):
         node_group.apply(name, spec)
         assert node_group.running(name)["nodeName"] == busier_node_with_image
@@ -108,7 +109,8 @@ def test_freed_room_goes_to_waiting_sandboxes_in_order_of_priority(node_group, p
     node_group.add_node()
     node_group.apply("first", filling())
     node_group.running("first")
-    low, high = filling(priorityClassName=priority_class(-5)), filling(priorityClassName=priority_class(1000))
+    low = filling(priorityClassName=priority_class(-5))
+    high = filling(priorityClassName=priority_class(1000))
     for name, spec in (("low", low), ("usual", filling()), ("high", high)):
         node_group.apply(name, spec)
         node_group.refused(name)

@@ -20,7 +20,8 @@ def using(memory):
 
 
 def test_sandboxes_start_neither_warm_nor_cold_until_the_reported_use_falls(node_group, objects, operator, namespace):
-    node, reporter = node_group.add_node(memory="10Gi", pods=2), ManualReporter(node_group, objects, operator)
+    node = node_group.add_node(memory="10Gi", pods=2)
+    reporter = ManualReporter(node_group, objects, operator)
     pool = Pool(objects, namespace, bursting(node_group), ready=2).full()
     warm = pool.pods().keys()
     reporter.report(node, 1, 1, "0", **using("9Gi"))

@@ -270,7 +270,8 @@ def test_another_node_is_chosen_if_the_preferred_node_is_full_or_missing(node_gr
 
     node_group.apply("sated", an_image_spec(placement={"preferredNode": full}))
     node_group.apply("lost", an_image_spec(placement={"preferredNode": "no-such-node"}))
-    sated, lost = node_group.running("sated"), node_group.running("lost")
+    sated = node_group.running("sated")
+    lost = node_group.running("lost")
 
     assert sated["nodeName"] == lost["nodeName"] == other
     assert f"the preferred node {full} was not eligible: InsufficientCpu" in condition(sated, "Placed")["message"]

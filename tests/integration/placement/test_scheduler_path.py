@@ -151,7 +151,8 @@ def test_wait_for_first_consumer_volume_is_bound_on_the_node_that_the_operator_c
     sandboxes: Sandboxes, objects: Objects, storage: str, audit: AuditLog, operator: OperatorProgram
 ) -> None:
     objects.create(a_claim(sandboxes.namespace, storage))
-    since, slow = audit.position(), slow_creates(operator)
+    since = audit.position()
+    slow = slow_creates(operator)
 
     sandboxes.apply(spec=claiming())
     pod = ready_pod(sandboxes)
@@ -424,7 +425,8 @@ def apply_many(sandboxes: Sandboxes, kubectl: Kubectl, count: int) -> None:
 def test_each_sandbox_that_needs_kube_scheduler_costs_one_pod_create_and_two_status_writes(
     sandboxes: Sandboxes, audit: AuditLog, kubectl: Kubectl, objects: Objects, operator: OperatorProgram
 ) -> None:
-    since, slow = audit.position(), slow_creates(operator)
+    since = audit.position()
+    slow = slow_creates(operator)
 
     apply_many(sandboxes, kubectl, 100)
     sandboxes.all_run(100, 120)

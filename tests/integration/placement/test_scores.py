@@ -51,7 +51,9 @@ class Pods:
     """Creates plain Pods without resource requests, and reads the metrics of `sandberth scores`."""
 
     def __init__(self, cluster: LocalCluster, objects: Objects, node_group: NodeGroup) -> None:
-        self._cluster, self._objects, self._node_group = cluster, objects, node_group
+        self._cluster = cluster
+        self._objects = objects
+        self._node_group = node_group
         self.idle, self.busy, self.busiest = node_group.nodes
 
     def create(self, name: str, scheduler: str = OURS, **spec: Any) -> None:
@@ -111,7 +113,8 @@ def node_group(
         namespace = stack.enter_context(temporary_namespace(f"scores-{os.getpid()}", objects))
         node_group = stack.enter_context(node_group_in(cluster, objects, namespace, operator))
         node_group.add_nodes(3, cpu="32")
-        reporter, pods = ManualReporter(node_group, objects, operator), Pods(cluster, objects, node_group)
+        reporter = ManualReporter(node_group, objects, operator)
+        pods = Pods(cluster, objects, node_group)
         for node, cpu in zip(node_group.nodes, ("0", "10", "20"), strict=True):
             reporter.write(node, 1, 1, "0", used={"cpu": cpu, "memory": "1Gi"}, intervalSeconds=3600)
         wait_for(lambda: pods.metric("node_used_cpu_cores", node=pods.busiest), SECONDS, "the reports are known")
@@ -214,7 +217,8 @@ def test_pvc_is_bound_on_the_node_that_the_scheduler_chose_for_its_pod(
 def test_affinity_to_the_busiest_node_outweighs_the_load_score(
     pods: Pods, scheduler: str, kind: str, rule: str
 ) -> None:
-    node, neighbour = one_of(pods.busiest), {"labelSelector": {"matchLabels": LABELS}, "topologyKey": HOSTNAME}
+    node = one_of(pods.busiest)
+    neighbour = {"labelSelector": {"matchLabels": LABELS}, "topologyKey": HOSTNAME}
     terms = {
         "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [node]}, PREFERRED: [{"weight": 1, "preference": node}]},
         "podAffinity": {REQUIRED: [neighbour], PREFERRED: [{"weight": 1, "podAffinityTerm": neighbour}]},
@@ -336,7 +340,8 @@ def test_sandberth_scheduler_has_its_own_lease_and_ignores_pods_of_the_default_s
 
 def route_of(node_group: NodeGroup, name: str) -> tuple[str, str | None]:
     """Wait until a Sandbox runs; return its Pod's scheduler, and the node that the operator chose."""
-    status, pod = node_group.running(name, seconds=SECONDS), node_group.pod(name)
+    status = node_group.running(name, seconds=SECONDS)
+    pod = node_group.pod(name)
     assert status["nodeName"] == pod["spec"]["nodeName"]
     return pod["spec"]["schedulerName"], pod["metadata"]["annotations"].get(names.NODE_NAME_ANNOTATION) or None
 

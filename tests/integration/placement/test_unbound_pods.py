@@ -113,7 +113,8 @@ def test_node_at_its_ceiling_stays_marked_under_a_new_leader_until_its_use_falls
             if NODE_FULL_LABEL in pod["metadata"]["labels"]
         ]
 
-    node, reporter = node_group.add_node(memory="10Gi"), ManualReporter(node_group, objects, operator)
+    node = node_group.add_node(memory="10Gi")
+    reporter = ManualReporter(node_group, objects, operator)
     spec = a_sized_template({"cpu": "100m", "memory": "1Gi"}, {"memory": "8Gi"})
     for name in ("first", "second"):
         node_group.apply(name, spec)
@@ -137,7 +138,8 @@ def test_node_at_its_ceiling_stays_marked_under_a_new_leader_until_its_use_falls
 
 def test_quota_on_affinity_across_namespaces_does_not_keep_a_sandbox_from_asking(node_group, objects, namespace):
     scope = {"matchExpressions": [{"scopeName": "CrossNamespacePodAffinity", "operator": "Exists"}]}
-    metadata, spec = {"name": "none", "namespace": namespace}, {"hard": {"pods": "0"}, "scopeSelector": scope}
+    metadata = {"name": "none", "namespace": namespace}
+    spec = {"hard": {"pods": "0"}, "scopeSelector": scope}
     objects.create({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": spec})
     wait_for(lambda: objects.get("ResourceQuota", "none", namespace)["status"].get("used"), what="the quota applies")
 

@@ -24,7 +24,8 @@ def test_unplaceable_sandbox_promptly_reports_how_many_nodes_were_rejected_for_e
 ) -> None:
     node_group.add_nodes(2)
     node_group.add_node(taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}])
-    began, total = time.monotonic(), NODES + 3
+    began = time.monotonic()
+    total = NODES + 3
     counted = f"0 of {total} nodes are eligible: {NODES} NodeSelectorMismatch, 2 InsufficientMemory, 1 Tainted"
     counted += "; an autoscaler sees a waiting Sandbox only if the operator has --scheduler-after"
 

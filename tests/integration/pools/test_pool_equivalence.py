@@ -47,13 +47,17 @@ class Side:
     """One of the two namespaces of a case, with its own nodes. A node is identified by its index in the case."""
 
     def __init__(self, case, objects, node_group):
-        self._case, self._objects, self._group, self._namespace = case, objects, node_group, node_group.namespace
+        self._case = case
+        self._objects = objects
+        self._group = node_group
+        self._namespace = node_group.namespace
         self._nodes = [node_group.add_node(cpu="8", memory=f"{n.gib}Gi", labels={ZONE: n.zone}) for n in case.nodes]
         set_pod_security(self._objects, self._namespace, case.first_security_level)
 
     def apply_rules(self):
         """Apply the Pod Security level, quota, taints and node limits, and wait until they are in force."""
-        case, group = self._case, self._group
+        case = self._case
+        group = self._group
         set_pod_security(self._objects, self._namespace, case.security_level)
         if case.quota is not None:
             metadata = {"name": "quota", "namespace": self._namespace}
@@ -77,7 +81,8 @@ class Side:
         """Create the pools one after the other, and let each fill as far as it can."""
         key = self._case.tenant_key
         for index, plan in enumerate(self._case.pools):
-            name, template = f"pool-{index}", plan.template.spec(key, self._group.selector)
+            name = f"pool-{index}"
+            template = plan.template.spec(key, self._group.selector)
             spec = {"ready": plan.ready, "start": plan.start, "freeKeys": [key]}
             body = pool_body(self._namespace, template, metadata={"labels": plan.template.labels(key)}, **spec)
             self._objects.create(body | {"metadata": {"name": name, "namespace": self._namespace}})
@@ -90,7 +95,8 @@ class Side:
 
     def start(self, name, workload, node=None):
         """Create a Sandbox, which may use only the given node if there is one."""
-        key, pinned = self._case.tenant_key, {} if node is None else {HOSTNAME: self._nodes[node]}
+        key = self._case.tenant_key
+        pinned = {} if node is None else {HOSTNAME: self._nodes[node]}
         self._group.apply(name, workload.spec(key, pinned), labels=workload.labels(key))
 
     def runs(self, name):
@@ -149,7 +155,8 @@ def is_unschedulable(pod):
 
 def identity(pod):
     """Return the fields that decide as whom a Pod runs, and which policies select it."""
-    spec, main = pod["spec"], pod["spec"]["containers"][0]
+    spec = pod["spec"]
+    main = pod["spec"]["containers"][0]
     labels = pod["metadata"]["labels"]
     return {
         "labels": {key: labels[key] for key in labels.keys() - {names.POOL_LABEL, names.ATTEMPT_LABEL}},

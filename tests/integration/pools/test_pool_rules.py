@@ -171,7 +171,8 @@ def test_pool_replaces_an_outdated_warm_pod_even_if_anti_affinity_forbids_old_an
 def test_sandbox_runs_although_a_warm_pod_holds_the_only_volume_that_the_quota_allows(
     node_group, objects, sandboxes, image
 ):
-    node, namespace = node_group.add_node(), node_group.namespace
+    node = node_group.add_node()
+    namespace = node_group.namespace
     create_quota(objects, namespace, hard={"persistentvolumeclaims": 1})
     claim = {"storageClassName": namespace, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": 1}}}
     volumes = [{"name": "work", "ephemeral": {"volumeClaimTemplate": {"spec": claim}}}]
@@ -224,7 +225,8 @@ def test_only_one_warm_pod_is_deleted_to_free_quota_even_if_kubernetes_is_slow_t
 ):
     create_quota(objects, namespace, hard={"pods": 2})
     pool = Pool(objects, namespace, ready=2).full()
-    warm, controller_manager = set(pool.pods()), cluster.pids["kube-controller-manager"]
+    warm = set(pool.pods())
+    controller_manager = cluster.pids["kube-controller-manager"]
 
     os.kill(controller_manager, signal.SIGSTOP)
     try:

@@ -32,7 +32,8 @@ def test_a_matching_sandbox_gets_a_warm_pod_and_the_pool_refills(sandboxes, audi
     pool = Pool(
         sandboxes.objects, sandboxes.namespace, SMALL | {"command": ["run"]}, ready=2, start=start, freeKeys=["job"]
     )
-    warm, since = pool.full().pods(), audit.position()
+    warm = pool.full().pods()
+    since = audit.position()
 
     uid = sandboxes.apply(command=["run"], metadata={"labels": {"job": "7"}})
 
@@ -56,7 +57,8 @@ def test_warm_started_sandbox_survives_the_deletion_of_its_pool(sandboxes, objec
     pool = Pool(objects, namespace).full()
     born = next(iter(pool.pods().values()))["status"]["startTime"]
     sandboxes.apply()
-    name, started = settled_pod(sandboxes)["metadata"]["name"], sandboxes.status()["startedAt"]
+    name = settled_pod(sandboxes)["metadata"]["name"]
+    started = sandboxes.status()["startedAt"]
 
     objects.delete(names.SANDBOXPOOL_KIND, "pool", namespace)
     wait_for(lambda: not pool.pods())
@@ -165,7 +167,8 @@ def test_warm_pods_are_deleted_to_free_capacity_for_sandboxes_and_other_pods(nod
 
 
 def test_warm_pods_are_deleted_to_free_quota_for_a_sandbox(sandboxes, objects, namespace):
-    metadata, spec = {"name": "quota", "namespace": namespace}, {"hard": {"limits.cpu": "600m"}}
+    metadata = {"name": "quota", "namespace": namespace}
+    spec = {"hard": {"limits.cpu": "600m"}}
     objects.create({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": spec})
     wait_for(lambda: objects.get("ResourceQuota", "quota", namespace)["status"].get("used"))
     pool = Pool(objects, namespace, ready=6).full()

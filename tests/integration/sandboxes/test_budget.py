@@ -57,15 +57,14 @@ def one_more_runs(sandboxes: Sandboxes, name: str) -> None:
 def test_burst_of_200_sandboxes_costs_one_pod_create_and_two_status_writes_per_sandbox(
     sandboxes: Sandboxes, objects: Objects, audit: AuditLog, kubectl: Kubectl, operator: OperatorProgram
 ) -> None:
-    since, slow = audit.position(), slow_creates(operator)
+    since = audit.position()
+    slow = slow_creates(operator)
 
     apply_all(sandboxes, kubectl, COUNT, {})
     sandboxes.all_run(COUNT, 60)
     run = audit.writes(since)
-    sandbox_writes, pods = (
-        objects.list(names.SANDBOX_KIND, sandboxes.namespace),
-        objects.list("Pod", sandboxes.namespace),
-    )
+    sandbox_writes = objects.list(names.SANDBOX_KIND, sandboxes.namespace)
+    pods = objects.list("Pod", sandboxes.namespace)
     kubectl("delete", "sandboxes", "--all", "-n", sandboxes.namespace, "--wait=false")
     wait_for(lambda: not objects.list("Pod", sandboxes.namespace), 60, "all Pods are gone")
 
@@ -91,7 +90,8 @@ def test_burst_of_200_sandboxes_costs_one_pod_create_and_two_status_writes_per_s
 def test_operator_writes_the_status_of_a_running_sandbox_once_when_its_program_exits(
     sandboxes: Sandboxes, audit: AuditLog, kubectl: Kubectl, operator: OperatorProgram
 ) -> None:
-    since, slow = audit.position(), slow_creates(operator)
+    since = audit.position()
+    slow = slow_creates(operator)
 
     apply_all(sandboxes, kubectl, 50, {})
     sandboxes.all_run(50)

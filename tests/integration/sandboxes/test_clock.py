@@ -31,7 +31,8 @@ Step = Callable[[float], None]
 @pytest.fixture(scope="module")
 def offset_file(operator: OperatorProgram, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The file with the seconds by which the operator's wall clock is wrong."""
-    usual, file = operator.command, tmp_path_factory.mktemp("clock") / "step"
+    usual = operator.command
+    file = tmp_path_factory.mktemp("clock") / "step"
     file.write_text("0")
     operator.kill()
     operator.command = [sys.executable, "-c", SETTABLE, str(file), *usual[usual.index("operator") :]]
@@ -50,7 +51,8 @@ def step(operator: OperatorProgram, offset_file: Path) -> Iterator[Step]:
         return operator.log.read_text().count("The clock jumped")
 
     def put(seconds: float) -> None:
-        before, replacement = noticed(), offset_file.with_suffix(".new")
+        before = noticed()
+        replacement = offset_file.with_suffix(".new")
         replacement.write_text(str(seconds))
         replacement.replace(offset_file)
         wait_for(lambda: noticed() > before, what="the operator has noticed")

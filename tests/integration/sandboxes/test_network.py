@@ -19,7 +19,8 @@ from tests.integration.support.sandboxes import Sandboxes, ready_pod
 
 pytestmark = pytest.mark.integration
 
-ISOLATED, INTERNET = names.ISOLATED_POLICY, names.INTERNET_POLICY
+ISOLATED = names.ISOLATED_POLICY
+INTERNET = names.INTERNET_POLICY
 OPERATOR = f"system:serviceaccount:{names.NAMESPACE}:{names.OPERATOR_SERVICE_ACCOUNT}"
 RESTORE_SECONDS = 10
 
@@ -112,7 +113,8 @@ def test_deleted_or_edited_network_policies_are_restored(sandboxes, objects, nam
     label_namespace(sandboxes, names.ALLOW_INTERNET_LABEL, "true")
     sandboxes.apply(network="Internet")
     sandboxes.has_phase("Running")
-    wanted, slowest = specs(sandboxes), 0.0
+    wanted = specs(sandboxes)
+    slowest = 0.0
     edits = ({"ingress": [{}]}, {"egress": [{}]}, {"podSelector": {"matchLabels": {"other": "pods"}}})
 
     for name in (ISOLATED, INTERNET):
@@ -297,7 +299,8 @@ def test_doctor_names_pods_that_share_rules_if_amazons_vpc_cni_enforces_policies
     for name, network in (("job-1", "Isolated"), ("job-2", "Open")):
         sandboxes.apply(name, network=network)
     sandboxes.all_run(2)
-    labels, agent = {"app": "aws-node"}, {"name": "agent", "image": "agent"}
+    labels = {"app": "aws-node"}
+    agent = {"name": "agent", "image": "agent"}
     agent["args"] = [f"--enable-network-policy={enforces}"]
     template = {"metadata": {"labels": labels}, "spec": {"containers": [agent], "nodeSelector": {"no": "node"}}}
     plugin = {
@@ -373,7 +376,8 @@ def test_new_leader_restores_deleted_network_policies_with_the_configured_blocke
 def test_internet_policy_gains_ipv6_with_its_blocked_ranges_once_a_pod_has_such_an_address(
     sandboxes, cluster, tmp_path, stopped_operator
 ):
-    objects, namespace = sandboxes.objects, sandboxes.namespace
+    objects = sandboxes.objects
+    namespace = sandboxes.namespace
     options = ("--network=Internet", "--allow-internet", "--blocked-ranges=2001:db8:1::/48")
     program = operator_program(cluster, tmp_path, *options)
     try:

@@ -110,7 +110,8 @@ def test_sandbox_labels_and_annotations_are_copied_to_the_pod_except_those_of_ku
     node = node_group.add_node()
     spec = a_template_spec() | {"placement": {"nodeSelector": node_group.selector}}
     spec["podTemplate"]["metadata"] = {"labels": {"tier": "pod"}, "annotations": {"note": "pod"}}
-    labels, annotations = {"app": "demo", "tier": "sandbox"}, {"note": "sandbox", "owner": "me"}
+    labels = {"app": "demo", "tier": "sandbox"}
+    annotations = {"note": "sandbox", "owner": "me"}
 
     kubectl("apply", "-f", "-", input=a_sandbox(namespace, spec, labels=labels, annotations=annotations))
     node_group.running("box")

@@ -112,7 +112,8 @@ def test_deleted_pod_is_replaced_even_if_the_kubelet_marks_it_failed_while_it_te
 def test_repeatedly_deleted_pod_is_replaced_with_backoff(sandboxes: Sandboxes, audit: AuditLog) -> None:
     sandboxes.apply()
     pod = ready_pod(sandboxes)
-    since, began = audit.position(), time.monotonic()
+    since = audit.position()
+    began = time.monotonic()
 
     for _ in range(4):
         sandboxes.delete_pod()

@@ -171,7 +171,8 @@ def test_sandbox_with_a_template_typo_reports_the_api_error_and_runs_when_correc
 def test_operator_retries_with_backoff_if_the_api_server_refuses_to_create_a_pod(
     sandboxes: Sandboxes, audit: AuditLog
 ) -> None:
-    since, began = audit.position(), time.monotonic()
+    since = audit.position()
+    began = time.monotonic()
     sandboxes.apply("wrong", an_image_spec("100m", "64Mi", serviceAccountName="no-such-account"))
     wait_for(lambda: len(pod_creates(audit, sandboxes.namespace, since)) >= 4, 60, "it is tried a fourth time")
 
@@ -219,7 +220,8 @@ def test_pod_matches_the_latest_spec_when_a_spec_change_races_with_placement(
     sandboxes.all_run(len(numbers))
 
     for number in numbers:
-        sandbox, pod = sandboxes.sandbox(f"box-{number}") or {}, sandboxes.pod(f"box-{number}") or {}
+        sandbox = sandboxes.sandbox(f"box-{number}") or {}
+        pod = sandboxes.pod(f"box-{number}") or {}
         assert pod["spec"]["containers"][0]["image"] == sandbox["spec"]["image"]
         assert pod["metadata"]["annotations"][names.GENERATION_ANNOTATION] == str(sandbox["metadata"]["generation"])
     assert sandboxes.one_pod_each()

@@ -99,7 +99,8 @@ def test_expired_sandbox_is_deleted_in_any_phase_if_its_shutdown_policy_is_delet
     for name, phase in phases.items():
         sandboxes.has_phase(phase, name)
     assert sandboxes.pod("suspended") is None
-    since, end = audit.position(), datetime.now(UTC) + timedelta(seconds=1)
+    since = audit.position()
+    end = datetime.now(UTC) + timedelta(seconds=1)
 
     for name in phases:
         sandboxes.patch(name, spec={"lifetime": {"shutdownTime": end.isoformat(), "shutdownPolicy": "Delete"}})

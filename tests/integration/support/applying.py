@@ -53,7 +53,8 @@ def refusal_of(objects: Objects, namespace: str, spec: dict[str, Any], **metadat
 
 def pod_refusal(objects: Objects, namespace: str, **spec: Any) -> str:
     """Create a Pod as a dry run, and return the error message, or "" if it is accepted."""
-    metadata, containers = {"name": "dry-run", "namespace": namespace}, [{"name": "main", "image": "busybox"}]
+    metadata = {"name": "dry-run", "namespace": namespace}
+    containers = [{"name": "main", "image": "busybox"}]
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": containers, **spec}}
     return refusal(lambda: objects.create(pod, dry_run="All"))
 

@@ -79,7 +79,8 @@ class Objects:
     """Reads and writes the test cluster's objects as its administrator, through the official client."""
 
     def __init__(self, cluster: LocalCluster, cache: Path, headers: Mapping[str, str] | None = None) -> None:
-        self._cluster, self._cache = cluster, cache
+        self._cluster = cluster
+        self._cache = cache
         configuration = client.Configuration()
         config.load_kube_config(str(cluster.kubeconfig), client_configuration=configuration)
         connection = client.ApiClient(configuration)
@@ -304,7 +305,8 @@ class AuditLog:
                 resource += f"/{reference['subresource']}"
             if account == user and "dryRun=" not in event["requestURI"]:
                 code = event.get("responseStatus", {}).get("code", 0)
-                namespace, name = reference.get("namespace", ""), reference.get("name", "")
+                namespace = reference.get("namespace", "")
+                name = reference.get("name", "")
                 token = (event["user"].get("extra") or {}).get(CREDENTIAL, [""])[0]
                 found.append(Write(account, event["verb"], resource, code, namespace, name, token))
         return found

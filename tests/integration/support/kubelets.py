@@ -17,12 +17,16 @@ class Kubelets:
     """
 
     def __init__(self, objects, fault_of):
-        self.fault_of, self.pods, self.by_name = fault_of, Counter(), Counter()
-        self._objects, self._seen = objects, set()
+        self.fault_of = fault_of
+        self.pods = Counter()
+        self.by_name = Counter()
+        self._objects = objects
+        self._seen = set()
 
     def handle(self, event):
         pod = event["object"]
-        metadata, node = pod["metadata"], pod["spec"].get("nodeName")
+        metadata = pod["metadata"]
+        node = pod["spec"].get("nodeName")
         if node and metadata["uid"] not in self._seen and PENDING.items() <= metadata.get("annotations", {}).items():
             self._seen.add(metadata["uid"])
             self.pods[node] += 1
@@ -31,7 +35,8 @@ class Kubelets:
                 self._play(pod, self.fault_of(pod))
 
     def _play(self, pod, fault):
-        name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
+        name = pod["metadata"]["name"]
+        namespace = pod["metadata"]["namespace"]
         container = pod["spec"]["containers"][0]["name"]
         if fault is None:
             self._objects.patch("Pod", name, {"metadata": {"annotations": dict.fromkeys(PENDING)}}, namespace)

@@ -25,7 +25,8 @@ _NUMBERS = itertools.count(1)
 
 def slow_creates(operator: OperatorProgram) -> float:
     """Return how many Pod creates took over a second. Each one that exceeds 1.5 s costs an extra status write."""
-    text, creates = operator.metrics(), {"verb": "create", "resource": "pods"}
+    text = operator.metrics()
+    creates = {"verb": "create", "resource": "pods"}
     name = "sandberth_api_request_seconds"
     return (value_of(text, f"{name}_count", **creates) or 0) - (
         value_of(text, f"{name}_bucket", **creates, le="1.0") or 0

@@ -41,7 +41,8 @@ class Workload:
         return labels | ({tenant_key: self.tenant} if self.tenant else {})
 
     def spec(self, tenant_key, node_selector):
-        program, size = {"image": self.image, "command": ["run"]}, {"cpu": "1", "memory": f"{self.gib}Gi"}
+        program = {"image": self.image, "command": ["run"]}
+        size = {"cpu": "1", "memory": f"{self.gib}Gi"}
         placement = {"placement": {"nodeSelector": node_selector}}
         if not self.has_pod_template:
             return an_image_spec(**size, **program, **placement, runAs="NonRoot" if self.is_non_root else "Root")
@@ -130,7 +131,8 @@ def _workload(rng):
 
 
 def _pool(rng, nodes):
-    template, ready = _workload(rng), rng.randint(2, 4)
+    template = _workload(rng)
+    ready = rng.randint(2, 4)
     if template.avoids is Avoids.ITS_OWN_KIND:
         # These warm Pods have anti-affinity to each other, so size the pool for one Pod per node or per zone.
         ready = len(nodes) if template.topology_key == HOSTNAME else len({node.zone for node in nodes})

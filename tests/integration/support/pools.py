@@ -19,7 +19,8 @@ def pool_body(namespace, template=SMALL, *, metadata=None, **spec):
 
 class Pool:
     def __init__(self, objects, namespace, template=SMALL, **spec):
-        self._objects, self._namespace = objects, namespace
+        self._objects = objects
+        self._namespace = namespace
         objects.create(pool_body(namespace, template, **spec))
 
     def patch(self, **spec):
@@ -54,7 +55,8 @@ def settled_pod(sandboxes, name="box"):
     """Wait until a Sandbox runs in the one Pod that it owns; return that Pod."""
 
     def pod():
-        status, pods = sandboxes.status(name), pods_of(sandboxes, name)
+        status = sandboxes.status(name)
+        pods = pods_of(sandboxes, name)
         runs = status.get("phase") == "Running" and [each["metadata"]["name"] for each in pods] == [status["podName"]]
         return runs and pods[0]
 

@@ -152,7 +152,8 @@ def view_differences(pods: Iterable[Object], nodes: Iterable[Object], capacities
     differences = []
     known = {node["metadata"]["name"] for node in nodes}
     for capacity in capacities:
-        name, view = capacity["metadata"]["name"], (capacity.get("status") or {}).get("view") or {}
+        name = capacity["metadata"]["name"]
+        view = (capacity.get("status") or {}).get("view") or {}
         if name not in known:
             continue  # The Node is deleted, but its NodeCapacity is not garbage-collected yet.
         held = by_node.get(name, [])

@@ -133,7 +133,8 @@ class SnapshotServer:
 
 @contextmanager
 def snapshot_server() -> Iterator[SnapshotServer]:
-    server, begun = SnapshotServer(), Event()
+    server = SnapshotServer()
+    begun = Event()
     thread = Thread(target=server.run, args=(begun,), daemon=True)
     thread.start()
     begun.wait(10)

@@ -58,7 +58,9 @@ def python() -> Path:
 @pytest.fixture(scope="session")
 def prepared(cluster: ClusterDriver, python: Path, session_folder: Path) -> Path:
     """A folder with Sandberth's wheel, and the wheel installed in site/. The nodes have IMAGE. All workers share it."""
-    folder, docker, progress = session_folder / "frameworks", cluster.docker, QuietProgress()
+    folder = session_folder / "frameworks"
+    docker = cluster.docker
+    progress = QuietProgress()
     with locked(session_folder / "frameworks.lock"):
         if not (folder / "site").exists():
             folder.mkdir(exist_ok=True)
@@ -85,7 +87,9 @@ class User:
         report = self.folder / "report.xml"
         options = ("-c", FOLDER / "pytest.ini", f"--junitxml={report}", f"--basetemp={self.folder / 'tmp'}")
         run(self.python, "-m", "pytest", *options, FOLDER / file, cwd=self.folder, env=self.environment)
-        public, added, source = Counter(), Counter(), (FOLDER / file).read_text()
+        public = Counter()
+        added = Counter()
+        source = (FOLDER / file).read_text()
         for case in ET.parse(report).iter("testcase"):
             skipped = case.find("skipped")
             result = "passed" if skipped is None else skipped.attrib["type"]

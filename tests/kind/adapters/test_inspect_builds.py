@@ -15,7 +15,9 @@ from tests.kind.adapters.test_frameworks import User
 from tests.kind.busybox import BUSYBOX
 from tests.kind.registry import running_registry
 
-python, prepared, user = test_frameworks.python, test_frameworks.prepared, test_frameworks.user
+python = test_frameworks.python
+prepared = test_frameworks.prepared
+user = test_frameworks.user
 
 pytestmark = pytest.mark.timeout(420)
 

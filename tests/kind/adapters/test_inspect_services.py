@@ -8,7 +8,9 @@ from sandberth.frameworks.inspect_ai.samples import TASK_KEY
 from sandberth.kube import names
 from tests.kind.adapters import test_frameworks
 
-python, prepared, user = test_frameworks.python, test_frameworks.prepared, test_frameworks.user
+python = test_frameworks.python
+prepared = test_frameworks.prepared
+user = test_frameworks.user
 pytestmark = pytest.mark.timeout(420)
 
 SERVICES = """

@@ -22,7 +22,9 @@ NOISE = "(for i in 1 2 3 4 5; do echo noise; echo noise >&2; sleep 0.1; done) &"
 def call(sandbox, relay, kind, number, rng):
     """Make one call, and check its result."""
     content = rng.randbytes(rng.choice([0, 10, 1_000, 31_000, 200_000]))
-    script, options, expected = f"printf {number}; printf e{number} >&2", {}, f"{number}".encode()
+    script = f"printf {number}; printf e{number} >&2"
+    options = {}
+    expected = f"{number}".encode()
     if kind == "cut":
         return relay.disconnect()
     if kind == "file":
@@ -30,7 +32,9 @@ def call(sandbox, relay, kind, number, rng):
         assert sandbox.files.read_bytes(f"/tmp/{number}") == content
         return None
     if kind == "input":
-        script, options, expected = f"{script}; exec cat", {"stdin": content}, expected + content
+        script = f"{script}; exec cat"
+        options = {"stdin": content}
+        expected = expected + content
     script += {"background": f"; {NOISE}", "timeout": "; exec sleep 4321", "kill": "; kill -9 -1"}.get(kind, "")
     options |= {"user": {"user": "nobody"}, "timeout": {"timeout": 0.2}}.get(kind, {})
     try:

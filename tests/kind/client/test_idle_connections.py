@@ -15,7 +15,8 @@ from tests.integration.support.relay import relayed
 from tests.kind.client.test_files_and_ports import ECHO
 from tests.kind.driver import IMAGE
 
-IDLE_SECONDS, SILENT_SECONDS = 20, 90
+IDLE_SECONDS = 20
+SILENT_SECONDS = 90
 SMALL = {"cpu": "50m", "memory": "64Mi"}
 # The PAUSING script stops in the middle of a 40 kB line. The container runtime logs such a line in 16 KiB parts, so a
 # reader of the log gets an incomplete line.

@@ -155,7 +155,8 @@ def test_resume_command_fails_if_the_program_of_the_suspended_sandbox_cannot_sta
 def test_tty_mode_forwards_keys_and_window_size_and_restores_the_terminal(start, how):
     ours, theirs = pty.openpty()
     termios.tcsetwinsize(theirs, (30, 100))
-    before, seen = termios.tcgetattr(theirs), bytearray()
+    before = termios.tcgetattr(theirs)
+    seen = bytearray()
     script = "trap 'exit 5' INT; echo first; read word; echo got $word; while :; do stty size; sleep 0.2; done"
 
     def expect(text):

@@ -16,7 +16,8 @@ NAME = "kindtest-down"
 def test_stopped_kind_cluster_can_be_restarted_and_then_deleted_without_affecting_another_cluster(
     cluster: ClusterDriver,
 ) -> None:
-    docker, users_own = cluster.docker, Path.home() / ".kube/config"
+    docker = cluster.docker
+    users_own = Path.home() / ".kube/config"
     before = users_own.read_bytes() if users_own.exists() else None
     second = KindCluster.up(NAME, workers=0)
     try:

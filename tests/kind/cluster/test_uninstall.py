@@ -63,7 +63,8 @@ def objects(cluster: ClusterDriver, *options: str) -> list[str] | None:
 
 def left(cluster: ClusterDriver) -> list[str]:
     """Return the remaining objects that have Sandberth's name or label."""
-    everything, marked = objects(cluster), objects(cluster, "--selector=app.kubernetes.io/part-of=sandberth")
+    everything = objects(cluster)
+    marked = objects(cluster, "--selector=app.kubernetes.io/part-of=sandberth")
     if everything is None or marked is None:
         return ["unknown"]
     return [each for each in everything if "sandberth" in each] + marked

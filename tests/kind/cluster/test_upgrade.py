@@ -85,7 +85,8 @@ def next_version(folder: Path) -> Path:
 @pytest.fixture(scope="module")
 def upgrade(cluster: ClusterDriver, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgrade]:
     """Apply the upgrade. It is not undone: it only adds an annotation, which the next test run removes."""
-    flags, nodes = FlagsMap(cluster), (cluster.control_plane, *cluster.workers)
+    flags = FlagsMap(cluster)
+    nodes = (cluster.control_plane, *cluster.workers)
     with new_namespace(cluster) as namespace:
         flags.set(FLAGS)
         before = Upgrade(

@@ -31,7 +31,8 @@ OUTDATED = (
 
 @pytest.fixture(scope="module")
 def opened():
-    image, runtime_class = os.environ["SANDBOX_IMAGE"], os.environ.get("SANDBOX_RUNTIME_CLASS")
+    image = os.environ["SANDBOX_IMAGE"]
+    runtime_class = os.environ.get("SANDBOX_RUNTIME_CLASS")
     with Client() as client, client.open(image, run_as="Root", runtime_class_name=runtime_class) as sandbox:
         assert ("gvisor" in sandbox.files.read("/proc/version")) == bool(runtime_class)
         yield sandbox

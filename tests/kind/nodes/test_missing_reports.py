@@ -30,7 +30,8 @@ pytestmark = pytest.mark.alone
 # Placement ignores a report's CPU usage after three intervals, and avoids the node after ten. One test must place a
 # Sandbox between those two moments. An interval below 4 s would leave a busy machine too little time for that.
 INTERVAL_SECONDS = 4
-ALPHA_PERCENT, OVERCOMMIT_PERCENT = 100, 400
+ALPHA_PERCENT = 100
+OVERCOMMIT_PERCENT = 400
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -124,7 +125,8 @@ def test_placement_avoids_a_node_that_stops_reporting_and_keeps_its_last_usage(
     signal_processes(cluster, reporter_on(cluster, worker), "STOP")
     try:
         cluster.wait(lambda: condition(cluster, worker, "Fresh") == ("False", "Stale"), "a stale report", 120)
-        silent, paused_at = place(cluster, namespace)["placement"], report_of(cluster, worker).version
+        silent = place(cluster, namespace)["placement"]
+        paused_at = report_of(cluster, worker).version
         cluster.wait(lambda: condition(cluster, worker, "Schedulable") == ("True", "Stale"), "a fallback node", 120)
         stale = [place(cluster, namespace)["placement"] for _ in range(3)]
         wait_for_correct_totals(cluster)
@@ -211,10 +213,8 @@ def all_run_again(cluster: ClusterDriver, namespace: str, worker: str, pod_uids:
         cluster.wait(
             lambda name=name: ready(cluster, namespace, name) == ("True", "PodReady"), f"{name} is ready again", 180
         )
-    after, status = (
-        uids(cluster, namespace),
-        {name: cluster.wait_for_phase(name, namespace=namespace)["status"] for name in pod_uids},
-    )
+    after = uids(cluster, namespace)
+    status = {name: cluster.wait_for_phase(name, namespace=namespace)["status"] for name in pod_uids}
     assert {name for name in pod_uids if after[name] == pod_uids[name]} == {"restarted", "elsewhere"}
     assert {name: each["placement"]["attempt"] for name, each in status.items()} == {
         "made-again": 2,  # The node restart fails a Pod with restartPolicy Never, so the operator replaces it.

@@ -87,7 +87,8 @@ def used_millicores(report: StoredReport) -> int:
 
 def test_every_node_has_a_complete_report_with_its_allocatable_resources(cluster: ClusterDriver) -> None:
     for node in [cluster.control_plane, *cluster.workers]:
-        report, found = report_of(cluster, node), cluster.get("Node", node)
+        report = report_of(cluster, node)
+        found = cluster.get("Node", node)
         assert found is not None
         allocatable = found["status"]["allocatable"]
 
@@ -289,7 +290,8 @@ def try_to_write(cluster: ClusterDriver, reporter: str, node: str, status: Objec
 
 
 def test_reporter_token_cannot_write_the_report_of_another_node(cluster: ClusterDriver) -> None:
-    own, other = cluster.workers[0], cluster.workers[1]
+    own = cluster.workers[0]
+    other = cluster.workers[1]
 
     assert f'this token belongs to node "{own}", not to {other}' in try_to_write(cluster, own, other)
     assert try_to_write(cluster, own, own) == "written\n"

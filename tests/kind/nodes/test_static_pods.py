@@ -18,7 +18,8 @@ OWN = Resources(700, 123_456_789)
 @pytest.fixture
 def static_pod(cluster: ClusterDriver, namespace: str, reserved_node: str) -> Iterator[str]:
     """Start a static Pod on the reserved node, and return its name."""
-    node, file = reserved_node, f"/etc/kubernetes/manifests/{namespace}.json"
+    node = reserved_node
+    file = f"/etc/kubernetes/manifests/{namespace}.json"
     requests = {"cpu": f"{OWN.cpu_millicores}m", "memory": str(OWN.memory_bytes)}
     spec = {"terminationGracePeriodSeconds": 0, "containers": [a_container(requests=requests)]}
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "static", "namespace": namespace}, "spec": spec}

@@ -41,7 +41,8 @@ LEVEL = Resources(45, 20 * 2**20)
 @pytest.fixture
 def available(cluster: ClusterDriver, namespace: str, reserved_node: str) -> Iterator[Resources]:
     """Start Pods whose effective requests exceed the sum of their containers, and return the node's free resources."""
-    node, runtime_class = reserved_node, f"heavy-{namespace}"
+    node = reserved_node
+    runtime_class = f"heavy-{namespace}"
     available = settled(cluster, node) - PEAK - OVERHEAD - LEVEL
     first = a_container("first", {"cpu": "150m", "memory": "10Mi"}, ("true",))
     sidecar = a_container("side", {"cpu": "21m", "memory": "7M"}, restartPolicy="Always")

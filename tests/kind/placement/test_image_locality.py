@@ -18,7 +18,8 @@ LARGE = "sandberth-test-large:1"
 @pytest.fixture
 def worker_with_large_image(cluster, tmp_path):
     """Load an image of about 900 MB into one worker, and return that worker once its Node lists the image."""
-    worker, docker = cluster.workers[0], str(cluster.docker.program)
+    worker = cluster.workers[0]
+    docker = str(cluster.docker.program)
     with (tmp_path / "data").open("wb") as data:
         data.truncate(650 * 10**6)
     (tmp_path / "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY data /data\n")

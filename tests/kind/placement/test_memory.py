@@ -56,7 +56,8 @@ def test_sandbox_waits_while_the_kubelet_reports_a_memory_use_above_the_ceiling(
 ) -> None:
     node = cluster.workers[0]
     # Filling the node would take gigabytes, so the ceiling is set just above what it uses now.
-    total, on_node = allocatable(cluster, node).memory_bytes, {"nodeSelector": {"kubernetes.io/hostname": node}}
+    total = allocatable(cluster, node).memory_bytes
+    on_node = {"nodeSelector": {"kubernetes.io/hostname": node}}
 
     def used_percent() -> float:
         report_now(cluster, node)

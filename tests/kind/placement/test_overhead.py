@@ -43,7 +43,8 @@ def test_runtime_class_overhead_is_counted_in_node_totals(
     assert described(cluster, node) == before + OWN + OVERHEAD
     assert sandbox["status"]["resources"]["cpu"] == "100m"
     report_now(cluster, node)
-    report, both = report_of(cluster, node), OWN + OVERHEAD
+    report = report_of(cluster, node)
+    both = OWN + OVERHEAD
     assert report.requested is not None
     assert Resources(cpu_millicores(report.requested.cpu), whole_bytes(report.requested.memory)) == before + both
     assert f"{sandbox['metadata']['uid']}.1 {both.cpu_millicores} {both.memory_bytes}" in report.sandboxes

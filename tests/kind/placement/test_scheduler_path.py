@@ -86,7 +86,8 @@ def local_class(cluster: ClusterDriver, namespace: str) -> Iterator[str]:
 def test_a_volume_is_bound_on_the_chosen_node_and_keeps_its_data_for_the_next_sandbox(
     cluster: ClusterDriver, namespace: str, local_class: str
 ) -> None:
-    chosen, other = cluster.workers[1], cluster.workers[0]
+    chosen = cluster.workers[1]
+    other = cluster.workers[0]
     cluster.apply(
         [a_claim("work", local_class), with_claim("first", "work", placement={"preferredNode": chosen})], namespace
     )

@@ -9,7 +9,9 @@ from tests.kind.adapters import test_frameworks
 from tests.kind.driver import IMAGE
 from tests.kind.sandboxes.test_pools import SIZE, ready_pod
 
-python, prepared, user = test_frameworks.python, test_frameworks.prepared, test_frameworks.user
+python = test_frameworks.python
+prepared = test_frameworks.prepared
+user = test_frameworks.user
 TAINT = "node-role.kubernetes.io/control-plane"
 TASK = f"""
 from inspect_ai import Task, task
@@ -23,7 +25,8 @@ def empty():
 
 @pytest.mark.timeout(420)
 def test_run_open_pool_and_inspect_use_a_tainted_node(cluster, namespace, client, user, reserved_node):
-    label, selector = f"kubernetes.io/hostname={reserved_node}", {"kubernetes.io/hostname": reserved_node}
+    label = f"kubernetes.io/hostname={reserved_node}"
+    selector = {"kubernetes.io/hostname": reserved_node}
     options = ["--kubeconfig", cluster.kind.kubeconfig, "-n", namespace, "--cpu=100m", "--memory=64Mi"]
     options += ["--node-selector", label, "--toleration", f"{TAINT}:NoSchedule", "--ephemeral-storage=100Mi"]
     for words in (["what-if", *options], ["run", *options, "--keep", "--entrypoint=true", IMAGE]):

@@ -92,7 +92,8 @@ def test_launcher_that_waits_in_a_warm_pod_needs_no_shell_or_privileges_and_uses
         script = f"cat $(dirname $(grep -l {identity} /proc/[0-9]*/cgroup))/{file}"
         return cluster.on_node(pod["spec"]["nodeName"], "sh", "-c", script).stdout.split()
 
-    began, before_ns = time.monotonic(), int(read("schedstat")[0])
+    began = time.monotonic()
+    before_ns = int(read("schedstat")[0])
     time.sleep(4)
     cores = (int(read("schedstat")[0]) - before_ns) / 1e9 / (time.monotonic() - began)
     status = read("status")

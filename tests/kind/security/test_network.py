@@ -22,7 +22,8 @@ from tests.kind.driver import IMAGE, a_sandbox, new_namespace
 PORT = 8080
 # Each pytest worker uses its own address and port, so that parallel tests do not collide.
 SLOT = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-PUBLIC, NODE_PORT = f"203.0.113.{4 * SLOT + 2}", 18080 + SLOT
+PUBLIC = f"203.0.113.{4 * SLOT + 2}"
+NODE_PORT = 18080 + SLOT
 SERVER = f"""
 import signal, socket, sys
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())

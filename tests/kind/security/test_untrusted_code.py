@@ -42,7 +42,8 @@ def start(cluster, client):
 def pod_cgroup_file(cluster, sandbox, name):
     """Return the node of a Sandbox, and the path of a file in its Pod's cgroup, or "" if there is none."""
     pod = cluster.get("Pod", sandbox.pod_name, sandbox.namespace)
-    node, uid = pod["spec"]["nodeName"], pod["metadata"]["uid"].replace("-", ".")  # systemd writes "_" for "-".
+    node = pod["spec"]["nodeName"]
+    uid = pod["metadata"]["uid"].replace("-", ".")  # systemd writes "_" for "-".
     pattern = rf".*pod{uid}\(\.slice\)?/{name}"
     return node, cluster.on_node(node, "find", "/sys/fs/cgroup", "-regex", pattern, check=False).stdout.partition("\n")[
         0
@@ -95,7 +96,8 @@ def test_untrusted_code_gets_no_more_than_its_cpu(cluster, start):
         words = cluster.on_node(node, "cat", file).stdout.split()
         return int(words[0]) / 1e9 if v1_file else int(words[words.index("usage_usec") + 1]) / 1e6
 
-    began, before = time.monotonic(), used_seconds()
+    began = time.monotonic()
+    before = used_seconds()
     sandbox.exec(["timeout", "5", "sh", "-c", "while :; do :; done"])
 
     assert 0.05 < (used_seconds() - before) / (time.monotonic() - began) < 0.25

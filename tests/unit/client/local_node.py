@@ -115,7 +115,9 @@ async def local_sandbox(node, *, relayed=False, **client_options):
     app.router.add_route("*", "/{path:.*}", node.handle)
     server = TestServer(app, host="127.0.0.1")
     await server.start_server(shutdown_timeout=1)
-    node.runner, (node.site,), node.port = server.runner, server.runner.sites, server.port
+    node.runner = server.runner
+    (node.site,) = server.runner.sites
+    node.port = server.port
     node.relay = Relay(server.port) if relayed else None
     access = ClusterAccess(f"http://127.0.0.1:{node.relay.port if relayed else server.port}")
     try:

@@ -105,7 +105,8 @@ def test_blocking_client_runs_calls_from_several_threads_concurrently() -> None:
 
 def test_closing_the_blocking_client_cancels_a_running_coroutine_and_lets_it_clean_up() -> None:
     loop = BackgroundLoop()
-    under_way, seen = threading.Event(), list[str]()
+    under_way = threading.Event()
+    seen = list[str]()
 
     async def work() -> None:
         try:
@@ -192,7 +193,8 @@ def test_blocking_client_raises_instead_of_deadlocking_if_called_from_its_own_ev
 def test_garbage_collected_client_closes_its_connections_and_stops_its_thread() -> None:
     client = Client(access=ClusterAccess("http://127.0.0.1:9"))
     connection = client._loop.call(client._async._requests.connection())
-    thread, session = client._loop._thread, connection._session
+    thread = client._loop._thread
+    session = connection._session
     assert thread is not None
     assert session is not None
 
@@ -268,7 +270,8 @@ def test_closing_the_loop_closes_unfinished_generators_without_errors(caplog):
     async def last():
         closed.append("connection")
 
-    loop, threads = BackgroundLoop(), set(threading.enumerate())
+    loop = BackgroundLoop()
+    threads = set(threading.enumerate())
     lines = iterate(loop, outer(), str)
     assert next(lines) == "line"
     loop.close(last)

@@ -41,7 +41,9 @@ async def test_client_watch_merges_unread_events_into_at_most_one_per_sandbox() 
 async def test_client_watch_gives_a_slow_reader_the_latest_state_of_every_sandbox(
     steps: list[tuple[str, bool]], reads: set[int]
 ) -> None:
-    changes, there, known = Changes(), dict[str, Body](), dict[str, int]()
+    changes = Changes()
+    there = dict[str, Body]()
+    known = dict[str, int]()
 
     async def read() -> None:
         for change, uid, version in await read_events(changes):
@@ -51,7 +53,8 @@ async def test_client_watch_gives_a_slow_reader_the_latest_state_of_every_sandbo
                 del known[uid]
 
     for version, (uid, stays) in enumerate(steps):
-        old, new = there.pop(uid, None), a_state(uid, version) if stays else None
+        old = there.pop(uid, None)
+        new = a_state(uid, version) if stays else None
         if new is not None:
             there[uid] = new
         if old is not None or new is not None:

@@ -15,7 +15,8 @@ class SlowRequests:
     """Stores the first patch of the Sandbox only once `release` is set, even if its caller was cancelled meanwhile."""
 
     def __init__(self):
-        self.is_delaying, self.release = asyncio.Event(), asyncio.Event()
+        self.is_delaying = asyncio.Event()
+        self.release = asyncio.Event()
         self.delayed = None
         self.shutdown_time = None
 
@@ -43,7 +44,8 @@ class SlowRequests:
 
 @pytest.mark.slow
 async def test_delayed_keep_alive_renewal_cannot_undo_a_later_extension_of_the_sandbox_lifetime():
-    requests, tasks = SlowRequests(), Tasks()
+    requests = SlowRequests()
+    tasks = Tasks()
     keep_alive = KeepAlive(requests, tasks, "default")
     await keep_alive.create(SANDBOX, timedelta(seconds=3), is_relative=False)
     await requests.is_delaying.wait()

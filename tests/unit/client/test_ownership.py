@@ -70,7 +70,8 @@ class Node(LocalNode):
             return await super().handle(request)
         if subresource != "log" and "Upgrade" not in request.headers:
             return web.json_response(status(400, "BadRequest", "Upgrade request required"), status=400)
-        on_arrival, self.on_arrival = self.on_arrival, None
+        on_arrival = self.on_arrival
+        self.on_arrival = None
         if on_arrival and (response := on_arrival()) is not None:
             return response
         return await self._serve(request, subresource)

@@ -333,7 +333,8 @@ async def test_client_watches_the_whole_namespace_once_it_waits_for_two_sandboxe
     server: ScriptedServer, client: AsyncClient
 ) -> None:
     server.answer(a_sandbox(5)).answer(a_sandbox(6, name="other", uid="u-2"))
-    box, other = await client.get("box"), await client.get("other")
+    box = await client.get("box")
+    other = await client.get("other")
     server.answer(a_page(9)).answer(a_sandbox(5)).answer(a_sandbox(6, name="other", uid="u-2"))
 
     first = asyncio.create_task(box.wait("ready", timeout=20))

@@ -44,8 +44,10 @@ class PoolHarness(Harness):
 
     def __init__(self, fleet=None):
         super().__init__(fleet)
-        self.waiting, self.deleted = Waiting(), []
-        self.api.delete_warm_pod, self.api.patch_pool_status = self._delete_warm_pod, self._patch_pool_status
+        self.waiting = Waiting()
+        self.deleted = []
+        self.api.delete_warm_pod = self._delete_warm_pod
+        self.api.patch_pool_status = self._patch_pool_status
         self.state.stores.pools.subscribe(self.state.warm.apply_pool)
         self.controller = PoolController(self.state, EventHandlers(self.state), self.waiting)
 

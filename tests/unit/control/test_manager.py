@@ -34,7 +34,8 @@ async def operator(server: ScriptedServer) -> AsyncIterator[Operator]:
 
 
 async def test_operator_is_not_ready_while_listing_sandboxes_keeps_failing(server, operator):
-    resync, operator._is_synced = operator.resync, True
+    resync = operator.resync
+    operator._is_synced = True
     answers = []
     for now_s, answer in (
         (0, b"no list"),
@@ -102,13 +103,15 @@ def a_sandbox(uid: str, version: int = 8) -> dict[str, Any]:
 async def test_sandbox_adopts_the_pod_in_its_own_namespace_even_if_a_pod_elsewhere_named_it_as_owner_first(
     operator: Operator,
 ) -> None:
-    state, pods = operator.state, operator.state.stores.pods
+    state = operator.state
+    pods = operator.state.stores.pods
     pods.observe(operator._handlers.decode_pod(a_pod("uid-box", namespace="evil")))
     pods.observe(operator._handlers.decode_pod(a_pod("uid-box")))
 
     state.stores.observe_sandbox(a_sandbox("uid-box"))
 
-    pod, foreign = state.pod_of("uid-box"), pods.get("pod-evil")
+    pod = state.pod_of("uid-box")
+    foreign = pods.get("pod-evil")
     assert pod is not None
     assert foreign is not None
     assert pod.namespace == "team"
@@ -122,7 +125,8 @@ async def test_pod_of_a_deleted_sandbox_triggers_no_reconcile_until_the_pod_is_g
     operator: Operator,
 ) -> None:
     operator.sandboxes._is_active = True
-    pods, queue = operator.state.stores.pods, operator.sandboxes.queue
+    pods = operator.state.stores.pods
+    queue = operator.sandboxes.queue
     queued = [len(queue)]
 
     for version in (7, 8, 9):
@@ -137,7 +141,8 @@ async def test_pod_of_a_deleted_sandbox_triggers_no_reconcile_until_the_pod_is_g
 async def test_terminating_pod_triggers_a_reconcile_if_its_sandbox_is_cached_or_awaits_a_pod_create_response(
     operator: Operator,
 ) -> None:
-    stores, queue = operator.state.stores, operator.sandboxes.queue
+    stores = operator.state.stores
+    queue = operator.sandboxes.queue
     stores.sandboxes.observe(cached_sandbox(a_sandbox("uid-stays")))
     operator.sandboxes.memories.ensure("uid-asked").attempts.open_request = OpenRequest(1, "uid-asked.1", "node-a", {})
     operator.sandboxes._is_active = True
@@ -221,7 +226,8 @@ async def test_operator_logs_a_clock_jump_that_happens_right_after_it_starts_rec
 async def test_error_while_recording_events_does_not_stop_the_operator(
     operator: Operator, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    state, sent = operator.state, asyncio.Event()
+    state = operator.state
+    sent = asyncio.Event()
     errors = iter([ValueError("odd"), None])
 
     def report(*_: Any) -> None:
@@ -252,7 +258,9 @@ async def test_error_while_recording_events_does_not_stop_the_operator(
 async def test_hanging_event_request_does_not_delay_node_status_writes(
     operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    state, asked, written = operator.state, asyncio.Event(), asyncio.Event()
+    state = operator.state
+    asked = asyncio.Event()
+    written = asyncio.Event()
 
     async def hangs(*_: Any) -> None:
         asked.set()

@@ -55,7 +55,8 @@ def test_sidecar_requests_are_added_to_those_of_the_containers() -> None:
 
 
 def test_sidecar_request_is_added_only_to_the_init_containers_that_start_after_it() -> None:
-    init, sidecar = Container(amounts("2")), Container(amounts("500m"), is_sidecar=True)
+    init = Container(amounts("2"))
+    sidecar = Container(amounts("500m"), is_sidecar=True)
 
     assert cpu_of(Container(amounts("1")), init=[sidecar, init]) == 2500
     assert cpu_of(Container(amounts("1")), init=[init, sidecar]) == 2000

@@ -212,7 +212,8 @@ async def test_failed_build_raises_the_last_lines_for_every_caller_and_pushes_no
 
 async def test_arguments_reach_the_engine_but_no_command_line_progress_or_error(engine, build):
     engine.on("build", 'printf %s "$TOKEN" > received; echo "using $TOKEN"; exit 1')
-    secret, shown = "hunter2\nhunter3", []
+    secret = "hunter2\nhunter3"
+    shown = []
 
     with pytest.raises(BuildError, match=r"using \$\{TOKEN\}") as caught:
         await Builder(shown.append).image(replace(build, args=(("TOKEN", secret), ("PATH", "/opt/bin"))))

@@ -12,7 +12,8 @@ from sandberth.frameworks.inspect_ai.nodes import apply_node_variables
 from sandberth.frameworks.inspect_ai.plan import Build, ConfigError, Copy, Image, Plan
 from sandberth.frameworks.inspect_ai.variables import Variables
 
-MEMORY, LIMIT = "SANDBERTH_INSPECT_MEMORY", "SANDBERTH_INSPECT_MEMORY_LIMIT"
+MEMORY = "SANDBERTH_INSPECT_MEMORY"
+LIMIT = "SANDBERTH_INSPECT_MEMORY_LIMIT"
 CHECKED = "healthcheck: {test: check}"
 
 
@@ -295,7 +296,8 @@ def test_zero_cpus_and_the_options_of_a_gpu_are_accepted(read):
 
 def test_variables_choose_the_nodes_and_limit_the_disk(read):
     values = {"NODE_SELECTOR": "a=b", "TOLERATIONS": "a", "EPHEMERAL_STORAGE": "2g"}
-    single, several = read(file()), read(file(db=""))
+    single = read(file())
+    several = read(file(db=""))
 
     for plan in (single, several):
         apply_node_variables(plan.fields, {f"SANDBERTH_INSPECT_{name}": value for name, value in values.items()})

@@ -35,7 +35,9 @@ class Cluster:
     """A client whose Sandboxes print `ids` for every command. With an `obstacle` they never become ready."""
 
     def __init__(self, ids="0 0 0", unknown=None, obstacle=None):
-        self.ids, self.unknown, self.obstacle = ids, unknown or {}, obstacle
+        self.ids = ids
+        self.unknown = unknown or {}
+        self.obstacle = obstacle
         self.created = []
         self.delete = AsyncMock()
         self.samples = Samples(self, keep_alive_seconds=60, start_seconds=60)

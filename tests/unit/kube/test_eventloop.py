@@ -16,7 +16,8 @@ def test_socket_is_closed_and_gives_up_its_file_descriptor_after_a_reset_during_
         ours = socket.create_connection(server.getsockname())
         with server.accept()[0] as theirs:
             theirs.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    descriptor, tls = ours.fileno(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    descriptor = ours.fileno()
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
     async def connect():
         await asyncio.get_running_loop().create_connection(asyncio.Protocol, sock=ours, ssl=tls, server_hostname="a")

@@ -46,7 +46,8 @@ def test_retry_delay_for_a_forbidden_request_grows_to_about_a_minute() -> None:
 
 
 def test_retry_delay_honours_retry_after_and_adds_jitter() -> None:
-    busy, rng = ApiError(429, "TooManyRequests", "", retry_after_seconds=2), Random(1)
+    busy = ApiError(429, "TooManyRequests", "", retry_after_seconds=2)
+    rng = Random(1)
 
     pauses = [pause_after(busy, 1, rng) for _ in range(100)]
 

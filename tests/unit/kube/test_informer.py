@@ -585,7 +585,8 @@ async def test_relist_resets_the_time_since_an_informer_last_heard_from_the_api_
 
     async with following(server, client, idle_seconds=0.1, clock=time.monotonic) as follower:
         await until(lambda: follower.informer.lists >= 1)
-        silent_at, lists = time.monotonic(), follower.informer.lists
+        silent_at = time.monotonic()
+        lists = follower.informer.lists
         await until(lambda: follower.informer.lists > lists)
 
         assert follower.informer.seconds_since_activity() < time.monotonic() - silent_at

@@ -161,7 +161,9 @@ def test_explicit_kubeconfig_path_overrides_the_environment_variable(
 def test_files_in_the_kubeconfig_variable_are_merged_and_the_first_entry_wins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, second, empty = tmp_path / "first", tmp_path / "second", tmp_path / "empty"
+    first = tmp_path / "first"
+    second = tmp_path / "second"
+    empty = tmp_path / "empty"
     for folder in (first, second):
         folder.mkdir()
     empty.touch()

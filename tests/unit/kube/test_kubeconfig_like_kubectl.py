@@ -256,7 +256,8 @@ class Recorder(BaseHTTPRequestHandler):
 @contextmanager
 def recording(seen, pair=None, clients=None, targets=()):
     with ThreadingHTTPServer(("127.0.0.1", 0), Recorder) as server:
-        server.seen, server.handle_error = seen, Mock()
+        server.seen = seen
+        server.handle_error = Mock()
         server.targets = {each: ("127.0.0.1", int(each.partition(":")[2])) for each in targets}
         if pair:
             context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=clients)
@@ -272,11 +273,15 @@ class Comparison:
     """Writes kubeconfigs that point at recording servers, and returns the credentials that those receive."""
 
     def __init__(self, folder, values, seen):
-        self._folder, self._values, self._seen = folder, values, seen
+        self._folder = folder
+        self._values = values
+        self._seen = seen
         self._kubectl = ensure_programs(("kubectl",), PlainProgress(sys.__stderr__))["kubectl"]
 
     def use(self, texts, monkeypatch):
-        *earlier, last = (texts,) if isinstance(texts, str) else texts
+        if isinstance(texts, str):
+            texts = [texts]
+        *earlier, last = texts
         files = {f"earlier/{number}": text for number, text in enumerate(earlier)} | {"config": last}
         for name, text in files.items():
             (self._folder / name).write_text(Template(text).substitute(self._values))
@@ -325,7 +330,8 @@ class Comparison:
 
 @pytest.fixture(scope="module")
 def comparison(tmp_path_factory):
-    folder, seen = tmp_path_factory.mktemp("kubeconfig"), set()
+    folder = tmp_path_factory.mktemp("kubeconfig")
+    seen = set()
     server = self_signed(tmp_path_factory.mktemp("server"), "api.test", "127.0.0.1")
     alice = self_signed(tmp_path_factory.mktemp("alice"), "alice")
     leaf, _ = signed_by_a_ca(tmp_path_factory.mktemp("leaf"), "leaf.test")

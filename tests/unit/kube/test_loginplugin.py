@@ -169,7 +169,8 @@ def test_missing_login_plugin_error_includes_the_install_hint(tmp_path: Path) ->
 async def test_login_plugin_stderr_is_shown_while_the_plugin_still_runs(tmp_path, capsys):
     lines = ("printf 'Enter the code ABCD' >&2", f"until test -e {tmp_path}/go; do sleep 0.05; done")
     command = a_command(tmp_path, *lines, f"echo '{credential(token='t')}'")
-    running, shown = asyncio.create_task(asyncio.to_thread(command.run)), ""
+    running = asyncio.create_task(asyncio.to_thread(command.run))
+    shown = ""
 
     while "Enter the code ABCD" not in shown:
         assert not running.done()

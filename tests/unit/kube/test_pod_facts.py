@@ -367,7 +367,8 @@ def test_node_name_annotation_is_ignored_on_a_pod_without_a_sandbox_owner() -> N
 
 
 def test_failed_pod_names_the_container_that_failed_and_not_the_sidecar_that_was_killed_for_it():
-    sidecar, seed = {"name": "web", "image": "a", "restartPolicy": "Always"}, {"name": "seed", "image": "a"}
+    sidecar = {"name": "web", "image": "a", "restartPolicy": "Always"}
+    seed = {"name": "seed", "image": "a"}
     statuses = [
         {"name": name, "state": {"terminated": {"exitCode": code}}} for name, code in (("web", 137), ("seed", 3))
     ]

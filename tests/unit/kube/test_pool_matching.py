@@ -97,7 +97,8 @@ def test_pool_matching_compares_pod_templates_after_normalising_them():
 def test_pool_template_with_a_field_that_warm_pods_do_not_support_gives_an_error_that_names_the_field(
     spec, field, at_once
 ):
-    waiting, running = a_pool(spec), a_pool(spec, "AtOnce")
+    waiting = a_pool(spec)
+    running = a_pool(spec, "AtOnce")
 
     assert field in unsupported_field(waiting.sandbox, waiting.spec)
     assert (unsupported_field(running.sandbox, running.spec) is None) == at_once

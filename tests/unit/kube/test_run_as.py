@@ -75,14 +75,16 @@ async def test_home_of_a_non_root_sandbox_is_an_empty_volume():
 
     await harness.step(harness.apply(runAs="NonRoot", env=[{"name": "A", "value": "b"}]))
 
-    (container,), (volume,) = harness.pod()["spec"]["containers"], harness.pod()["spec"]["volumes"]
+    (container,) = harness.pod()["spec"]["containers"]
+    (volume,) = harness.pod()["spec"]["volumes"]
     assert container["env"] == [{"name": "HOME", "value": "/home/sandberth"}, {"name": "A", "value": "b"}]
     assert container["volumeMounts"] == [{"name": volume["name"], "mountPath": "/home/sandberth"}]
     assert volume["emptyDir"] == {}
 
 
 async def test_non_root_sandbox_keeps_its_own_home_variable():
-    harness, env = Harness(), [{"name": "HOME", "value": "/work"}]
+    harness = Harness()
+    env = [{"name": "HOME", "value": "/work"}]
 
     await harness.step(harness.apply(runAs="NonRoot", env=env))
 

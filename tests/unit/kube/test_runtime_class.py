@@ -45,7 +45,8 @@ def test_operator_rejects_either_field_next_to_a_pod_template(field, value):
 
 
 def test_runtime_class_changes_the_digest_and_what_a_sandbox_asks_of_a_quota():
-    plain, special = a_sandbox(an_image()).spec, a_sandbox(an_image(runtimeClassName="gvisor")).spec
+    plain = a_sandbox(an_image()).spec
+    special = a_sandbox(an_image(runtimeClassName="gvisor")).spec
 
     assert plain.digest != special.digest
     assert quota_demand(plain) != quota_demand(special)

@@ -74,7 +74,8 @@ def stated(schema: Schema) -> dict[str, Any]:
 
 def differences(crd: Schema, model: Schema, definitions: Schema, path: str) -> Iterator[str]:
     model = resolved(model, definitions)
-    ours, theirs = stated(model), stated(crd)
+    ours = stated(model)
+    theirs = stated(crd)
     for key in COMPARED + COMPARED_WHEN_IN_MODEL:
         if key in COMPARED_WHEN_IN_MODEL and key not in ours:
             continue
@@ -85,14 +86,16 @@ def differences(crd: Schema, model: Schema, definitions: Schema, path: str) -> I
         if not is_open and path not in UNCHECKED:
             yield f"{path}: open in the CRD, closed in the model"
         return
-    crd_required, model_required = set(crd.get("required", [])), set(model.get("required", []))
+    crd_required = set(crd.get("required", []))
+    model_required = set(model.get("required", []))
     for name in crd_required ^ model_required:
         yield f"{path}.{name}: required in the {'CRD' if name in crd_required else 'model'} only"
     yield from _member_differences(crd, model, definitions, path)
 
 
 def _member_differences(crd: Schema, model: Schema, definitions: Schema, path: str) -> Iterator[str]:
-    crd_fields, model_fields = crd.get("properties", {}), model.get("properties", {})
+    crd_fields = crd.get("properties", {})
+    model_fields = model.get("properties", {})
     for name in crd_fields.keys() ^ model_fields.keys():
         yield f"{path}.{name}: in the {'CRD' if name in crd_fields else 'model'} only"
     for name in crd_fields.keys() & model_fields.keys():

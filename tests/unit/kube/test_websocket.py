@@ -24,7 +24,8 @@ def frequent_pings(monkeypatch: pytest.MonkeyPatch) -> None:
 @asynccontextmanager
 async def connected() -> AsyncIterator[tuple[ClientWebSocketResponse, web.WebSocketResponse]]:
     """Yield both ends of a websocket. The server's end answers a ping only if the test does so."""
-    peer, is_over = web.WebSocketResponse(protocols=["a"], autoping=False), asyncio.Event()
+    peer = web.WebSocketResponse(protocols=["a"], autoping=False)
+    is_over = asyncio.Event()
 
     async def accept(request: web.Request) -> web.StreamResponse:
         await peer.prepare(request)

@@ -66,12 +66,14 @@ def expand(text, variables):
     result = ""
     while text:
         if text.startswith("$$"):
-            piece, text = "$", text[2:]
+            piece = "$"
+            text = text[2:]
         elif text.startswith("$(") and ")" in text:
             name, _, text = text[2:].partition(")")
             piece = variables.get(name, f"$({name})")
         else:
-            piece, text = text[0], text[1:]
+            piece = text[0]
+            text = text[1:]
         result += piece
     return result
 
@@ -90,7 +92,8 @@ def cold_start(container, secrets, services):
 @pytest.mark.slow
 @linux
 def test_warm_pod_launcher_passes_the_same_variables_and_arguments_as_a_normal_container_start(tmp_path):
-    rng, compared = Random(1), 0
+    rng = Random(1)
+    compared = 0
     names = ["A", "AB", "b.c", "DB_PORT", "KUBERNETES_PORT"]
     pieces = ["$", "$$", "$(", "(", ")", "A", " é\n", "=", ".", "A1:", *(f"$({name})" for name in names)]
     show = ["sh", "-c", 'printf "%s\\0" "$@" END; cat /proc/$$$$/environ; :', "sh"]
@@ -106,7 +109,8 @@ def test_warm_pod_launcher_passes_the_same_variables_and_arguments_as_a_normal_c
         env = [{"name": rng.choice(names), **value} for value in rng.sample(values, rng.randrange(6))]
         env_from = [{"secretRef": {"name": "s"}}] * (rng.random() < 0.2)
         container = {"command": show, "args": [text(), text()], "env": env, "envFrom": env_from}
-        image, secrets = PATH | some("image"), some("envFrom")
+        image = PATH | some("image")
+        secrets = some("envFrom")
         services = dict.fromkeys(names[rng.choice([3, 4]) :], "service")
         inherited, _ = cold_start(launcher.without_program(container), secrets, services)
         try:
@@ -125,7 +129,8 @@ def test_warm_pod_launcher_passes_the_same_variables_and_arguments_as_a_normal_c
 @pytest.mark.slow
 @linux
 def test_warm_pod_launcher_does_not_crash_if_the_file_with_the_sandbox_command_is_corrupt(tmp_path):
-    rng, outcomes = Random(1), set()
+    rng = Random(1)
+    outcomes = set()
     for _ in range(500):
         content = list("E11:A=$(PATH)$$A4:trueA0:A4:$(B).")
         for _ in range(rng.randint(1, 3)):
@@ -205,7 +210,8 @@ def test_warm_pod_launcher_reports_a_command_that_cannot_start_with_the_same_mes
     tmp_path, name, code, reason
 ):
     (tmp_path / "here").touch(0o755)
-    container, message = {"command": [name], "env": plain(PATH="/bin:")}, f'exec: "{name}": {reason}'
+    container = {"command": [name], "env": plain(PATH="/bin:")}
+    message = f'exec: "{name}": {reason}'
 
     assert run(tmp_path, container) == (128, "", "")
     assert (tmp_path / "log").read_text() == message

@@ -20,7 +20,8 @@ def hashes(file: str) -> dict[str, set[str]]:
 
 
 def test_container_image_pins_the_same_package_versions_as_the_tests() -> None:
-    image, everything = pins("hack/pins/constraints-image.txt"), pins("hack/pins/constraints.txt")
+    image = pins("hack/pins/constraints-image.txt")
+    everything = pins("hack/pins/constraints.txt")
 
     assert image
     assert image == {name: everything[name] for name in image}

@@ -87,7 +87,8 @@ def test_grafana_panels_use_the_datasource_variable() -> None:
 
 
 def test_service_and_service_monitor_select_the_operator_metrics_port() -> None:
-    service, monitor = document("service.yaml"), document("servicemonitor.yaml")
+    service = document("service.yaml")
+    monitor = document("servicemonitor.yaml")
     deployment = yaml.safe_load((ROOT / "manifests/base/operator.yaml").read_text().split("\n---\n")[0])
     template = deployment["spec"]["template"]
 

@@ -38,7 +38,8 @@ def test_results_in_the_readme_are_those_of_the_performance_page() -> None:
             tuple(row[each].strip(" *") for each in columns) for row in rows if len(row) >= 3 and "**" in "".join(row)
         }
 
-    scorecard, throughput = results("docs/performance.md", (-3, -1)), results("docs/performance.md", (-2, -1))
+    scorecard = results("docs/performance.md", (-3, -1))
+    throughput = results("docs/performance.md", (-2, -1))
 
     assert results("README.md", (-2, -1))
     assert results("README.md", (-2, -1)) <= scorecard | throughput

@@ -143,7 +143,8 @@ async def test_api_reporter_counts_each_pod_only_in_the_report_of_its_own_node(c
     cluster.add_pod("c", "a node that nobody knows")
 
     async with running(cluster):
-        first, second = await cluster.until_reported("node-1"), await cluster.until_reported("node-2")
+        first = await cluster.until_reported("node-1")
+        second = await cluster.until_reported("node-2")
 
     assert (first["allocated"]["cpu"], first["pods"], first["nodeUID"]) == ("1", 1, "uid-node-1")
     assert (second["allocated"]["cpu"], second["pods"], second["nodeUID"]) == ("3", 1, "uid-node-2")

@@ -234,7 +234,8 @@ async def test_reporter_can_use_the_kubelet_certificate_as_its_certificate_autho
 ) -> None:
     kubelet = a_kubelet(server, str(pair.certificate))
 
-    usage, pods = await kubelet.usage(), await kubelet.pods()
+    usage = await kubelet.usage()
+    pods = await kubelet.pods()
 
     assert usage is not None
     assert [pod.name for pod in pods.pods] == ["a"]

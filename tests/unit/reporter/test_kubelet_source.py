@@ -127,7 +127,8 @@ async def test_node_report_has_the_usage_from_the_kubelet_and_the_capacity_from_
 
 async def test_node_report_lists_a_force_deleted_sandbox_pod_while_its_containers_still_run() -> None:
     harness = Harness()
-    box, other = harness.kubelet.held[0], a_pod(uid="other", attempt_id=None, owner_uid=None)
+    box = harness.kubelet.held[0]
+    other = a_pod(uid="other", attempt_id=None, owner_uid=None)
     harness.kubelet.held = (box, other)
 
     async def listed() -> list[str]:
@@ -149,7 +150,8 @@ async def test_node_report_lists_a_force_deleted_sandbox_pod_while_its_container
 
 async def test_report_has_the_memory_of_each_sandbox_also_if_its_pod_has_just_vanished() -> None:
     harness = Harness()
-    box, other = harness.kubelet.held[0], a_pod(uid="other", attempt_id=None, owner_uid=None)
+    box = harness.kubelet.held[0]
+    other = a_pod(uid="other", attempt_id=None, owner_uid=None)
     harness.kubelet.pod_memory = {box.uid: 5 * MIB, other.uid: 7 * MIB}
 
     for held in [(box, other), (other,)]:

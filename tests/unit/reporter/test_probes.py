@@ -51,9 +51,12 @@ def get(path: str, method: str = "GET") -> bytes:
 
 
 async def test_reporter_probes_return_the_result_of_their_health_checks(probes: ProbeServer, state: State) -> None:
-    live, ready = await ask(probes.port, get("/livez")), await ask(probes.port, get("/readyz?verbose"))
-    state.alive, state.ready = "stuck", None
-    dead, well = await ask(probes.port, get("/livez")), await ask(probes.port, get("/readyz"))
+    live = await ask(probes.port, get("/livez"))
+    ready = await ask(probes.port, get("/readyz?verbose"))
+    state.alive = "stuck"
+    state.ready = None
+    dead = await ask(probes.port, get("/livez"))
+    well = await ask(probes.port, get("/readyz"))
 
     assert live.startswith(b"HTTP/1.1 200 OK\r\n")
     assert live.endswith(b"\r\n\r\nok\n")

@@ -65,7 +65,8 @@ async def test_reports_are_one_interval_apart_by_default() -> None:
 
 
 async def test_request_for_an_immediate_report_covers_all_nodes() -> None:
-    schedule, ticks = Schedule(LONG_SECONDS), Ticks()
+    schedule = Schedule(LONG_SECONDS)
+    ticks = Ticks()
 
     async def act() -> None:
         await ticks.until(1)
@@ -82,7 +83,8 @@ async def test_requesting_an_immediate_node_report_while_one_is_being_written_ca
         if number == 1:
             schedule.trigger()
 
-    schedule, ticks = Schedule(LONG_SECONDS), Ticks(trigger_in_the_first)
+    schedule = Schedule(LONG_SECONDS)
+    ticks = Ticks(trigger_in_the_first)
 
     await while_running(schedule, ticks, ticks.until(2))
 
@@ -90,7 +92,8 @@ async def test_requesting_an_immediate_node_report_while_one_is_being_written_ca
 
 
 async def test_waking_the_reporter_between_two_scheduled_reports_does_not_make_the_next_one_due_early() -> None:
-    schedule, ticks = Schedule(LONG_SECONDS), Ticks()
+    schedule = Schedule(LONG_SECONDS)
+    ticks = Ticks()
 
     async def act() -> None:
         await ticks.until(1)
@@ -118,7 +121,8 @@ async def test_reporter_skips_the_reports_that_become_due_while_a_slow_report_is
 
 
 async def test_staggered_report_schedule_goes_through_its_time_slots_in_order() -> None:
-    schedule, ticks = Schedule(10.0, Phase.STAGGERED), Ticks()
+    schedule = Schedule(10.0, Phase.STAGGERED)
+    ticks = Ticks()
 
     await while_running(schedule, ticks, ticks.until(4))
 
@@ -132,7 +136,8 @@ async def test_reporter_that_takes_nodes_in_turns_catches_up_on_the_turns_that_i
         if number == 2:
             await asyncio.sleep(0.35)
 
-    schedule, ticks = Schedule(10.0, Phase.STAGGERED), Ticks(be_slow_once)
+    schedule = Schedule(10.0, Phase.STAGGERED)
+    ticks = Ticks(be_slow_once)
 
     await while_running(schedule, ticks, ticks.until(3))
 

@@ -127,7 +127,8 @@ def test_node_report_with_exactly_the_maximum_of_2000_sandboxes_lists_all_of_the
 
 
 def test_report_body_validates_against_the_report_model() -> None:
-    allocatable, used = Resources(192_000, 512 * GIB), Resources(1500, GIB)
+    allocatable = Resources(192_000, 512 * GIB)
+    used = Resources(1500, GIB)
     before = datetime.now(UTC).replace(microsecond=0)
     body = report_body(take_snapshot([a_sandbox(1)]), "node-uid", allocatable, used, interval_seconds=0.5)
 

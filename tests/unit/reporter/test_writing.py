@@ -60,7 +60,8 @@ async def test_report_write_is_retried_if_the_cached_nodecapacity_is_stale() -> 
 
 async def test_older_of_two_reporters_for_the_same_node_stops_writing() -> None:
     server = ReportServer()
-    older, younger = Writer(server), Writer(server)
+    older = Writer(server)
+    younger = Writer(server)
     seen = server.capacity()
     await older.write(seen, empty_report)
 
@@ -83,7 +84,8 @@ async def test_reporter_sends_no_write_if_the_nodecapacity_holds_a_report_from_a
 
 async def test_two_reporters_that_start_together_put_different_epoch_numbers_in_their_reports() -> None:
     server = ReportServer()
-    first, second = Writer(server), Writer(server)
+    first = Writer(server)
+    second = Writer(server)
     seen = server.capacity()
 
     await first.write(seen, empty_report)

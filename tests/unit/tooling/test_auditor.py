@@ -244,7 +244,9 @@ def test_chaos_test_with_unbound_pods_fails_if_it_has_hardly_tested_them(
     history._pod(a_pod("p1", "direct"), False)
     for version, node in enumerate(("", "node-1", "node-1"), 3):
         history._pod(a_pod("p2", node=node, version=version), False)
-    stage.load.created, stage.settings, stage.disturbed = created, SimpleNamespace(pool=pool), lambda _: faults
+    stage.load.created = created
+    stage.settings = SimpleNamespace(pool=pool)
+    stage.disturbed = lambda _: faults
 
     assert texts(audit._enough_bindings(stage)) == text
 

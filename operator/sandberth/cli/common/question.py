@@ -169,7 +169,8 @@ def _missing_right(user: str, verb: str, resource: str, group: str, namespace: s
     subject = f"--serviceaccount={service_account}" if service_account else f"--user={shlex.quote(user)}"
     # The suggested role binding is named after the user, so that each user gets their own.
     whose = re.sub(r"[^A-Za-z0-9.@_-]+", "-", service_account or user)
-    kind, scope = ("rolebinding", f" -n {namespace}") if namespace else ("clusterrolebinding", "")
+    kind = "rolebinding" if namespace else "clusterrolebinding"
+    scope = f" -n {namespace}" if namespace else ""
     return (
         f"{user} may not {verb} {what} {where}; an administrator grants it with "
         f"`kubectl create {kind} sandberth-{role.removeprefix('sandberth-')}-{whose} --clusterrole={role} "

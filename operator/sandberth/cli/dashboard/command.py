@@ -46,7 +46,8 @@ def open_dashboard(
         return
     from sandberth.cli.dashboard.leaderforward import LeaderForward  # noqa: PLC0415
 
-    program, show = "scheduler" if scheduler else "operator", partial(_show, browser=browser)
+    program = "scheduler" if scheduler else "operator"
+    show = partial(_show, browser=browser)
     with interruptible(), suppress(KeyboardInterrupt):
         ask(kubeconfig, context, lambda client: LeaderForward(client, program, namespace).run(port, show))
 

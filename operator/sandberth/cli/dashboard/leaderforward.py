@@ -47,7 +47,8 @@ class LeaderForward:
             await in_thread(show, f"{Address(*server.sockets[0].getsockname()).url}/")
             typer.echo(f"Forwarding to Pod {pod}; press Ctrl-C to stop.")
             while True:
-                previous, (pod, remote) = pod, await self._poll_leader()
+                previous = pod
+                pod, remote = await self._poll_leader()
                 if pod != previous:
                     # Close the connections to the former leader, so that the browser reconnects to the new one.
                     await connections.stop(previous)
@@ -80,7 +81,9 @@ class LeaderForward:
 
     async def _find_leader(self) -> tuple[str, int]:
         """Return the leader's Pod name and dashboard port. Raises SandberthError with a suggested fix."""
-        program, namespace, name = self._program, self._namespace, operatorpod.OBJECT_NAMES[self._program]
+        program = self._program
+        namespace = self._namespace
+        name = operatorpod.OBJECT_NAMES[self._program]
         try:
             lease = await self._client.get(lease_path(namespace, name))
         except ApiError as error:

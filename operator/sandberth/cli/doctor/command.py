@@ -55,15 +55,14 @@ def examine_installation(
     from sandberth.cli.doctor.checks.reading import read_installation  # noqa: PLC0415
     from sandberth.cli.doctor.checks.shipped import shipped  # noqa: PLC0415
 
-    wanted, labels, tolerated = (
-        shipped(namespace),
-        labels_of(",".join(node_selector or ())),
-        tolerations_of(tolerations),
-    )
+    wanted = shipped(namespace)
+    labels = labels_of(",".join(node_selector or ()))
+    tolerated = tolerations_of(tolerations)
 
     async def question(client: "Client") -> list["Finding"]:
         installation = await read_installation(client, namespace, wanted)
-        found, nodes = examine(installation, wanted, datetime.now(UTC)), installation.nodes
+        found = examine(installation, wanted, datetime.now(UTC))
+        nodes = installation.nodes
         if installation.local_pids:
             return found  # Its kubelets are simulated.
         if isinstance(nodes, Unread):

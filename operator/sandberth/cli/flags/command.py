@@ -133,7 +133,9 @@ def described(state: State, reading: "Reading") -> list[dict[str, Any]]:
     """Return the value, default, source and meaning of every flag as a JSON object."""
     from sandberth.flags import NEEDS_ACCOUNTING, Flags  # noqa: PLC0415
 
-    values, defaults, data = reading.flags.by_key(), Flags().by_key(), state.data
+    values = reading.flags.by_key()
+    defaults = Flags().by_key()
+    data = state.data
     problems = {problem.key: problem for problem in reading.problems}
     flags: list[dict[str, Any]] = []
     for definition in Flags.model_fields.values():
@@ -240,7 +242,8 @@ def _apply(
     data = {key: value for key, value in (before.data | changes).items() if value is not None}
     after = replace(before, body={**(before.body or {}), "data": data, "binaryData": None})
     for key in changes:
-        was, now = _reported_value(key, before), _reported_value(key, after)
+        was = _reported_value(key, before)
+        now = _reported_value(key, after)
         typer.echo(printable(f"{key}: {was} -> {now}" if was != now else f"{key}: {now} already") + suffix)
     for key in sorted(_reading(after).inactive - _reading(before).inactive):
         typer.echo(f"sandberth: {key} becomes inactive: {NEEDS_ACCOUNTING}", err=True)

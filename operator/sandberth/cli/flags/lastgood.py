@@ -14,7 +14,8 @@ from sandberth.kube.api.paths import path_of
 
 async def read_last_good(client: Client, flags: Mapping[str, Any], problems: Sequence[Problem]) -> dict[str, str]:
     """Return the flag values that the operator uses for the given ConfigMap version. Unknown values are left out."""
-    namespace, version = flags["metadata"]["namespace"], flags["metadata"]["resourceVersion"]
+    namespace = flags["metadata"]["namespace"]
+    version = flags["metadata"]["resourceVersion"]
     status = await read_optional_configmap(client, namespace, names.FLAGS_STATUS_CONFIGMAP)
     if status is not None and annotations_of(status).get(names.OBSERVED_VERSION_ANNOTATION) == version:
         return dict(status.get("data") or {})

@@ -103,8 +103,10 @@ def _pod_name(words: list[str]) -> str | None:
 
 
 def _print_pod(answer: "PodExplanation", output: Output) -> None:
-    namespace, name = answer.pod["metadata"]["namespace"], answer.pod["metadata"]["name"]
-    phase, node = answer.pod["status"].get("phase"), answer.pod["spec"].get("nodeName")
+    namespace = answer.pod["metadata"]["namespace"]
+    name = answer.pod["metadata"]["name"]
+    phase = answer.pod["status"].get("phase")
+    node = answer.pod["spec"].get("nodeName")
     if output in {Output.TABLE, Output.WIDE}:
         typer.echo(printable(f"Pod {namespace}/{name}: {phase}{f' on {node}' if node else ''}"))
         typer.echo(printable(f"  {answer.message}."))
@@ -126,7 +128,8 @@ def _print_pod(answer: "PodExplanation", output: Output) -> None:
 
 
 def _print(snapshot: "ClusterSnapshot", answer: "Explanation", *, wide: bool) -> None:
-    sandbox, status = answer.sandbox, answer.sandbox.status
+    sandbox = answer.sandbox
+    status = answer.sandbox.status
     where = f" on {status.node_name}" if status.node_name else ""
     typer.echo(printable(f"Sandbox {sandbox.namespace}/{sandbox.name}: {status.phase or 'new'}{where}"))
     _print_conditions(answer)
@@ -248,7 +251,9 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
 def _document(answer: "Explanation") -> dict[str, Any]:
     from sandberth.cli.inspection.analysis.wording import in_words  # noqa: PLC0415
 
-    sandbox, now, unbound = answer.sandbox, answer.now, answer.unbound
+    sandbox = answer.sandbox
+    now = answer.now
+    unbound = answer.unbound
     status = sandbox.status
     return {
         "namespace": sandbox.namespace,

@@ -101,7 +101,8 @@ def show_top(
 
     Example: sandberth top --watch --selector topology.kubernetes.io/zone=a
     """
-    labels, sandbox = labels_of(selector), _sandbox(cpu, memory)
+    labels = labels_of(selector)
+    sandbox = _sandbox(cpu, memory)
     if watch and output not in {Output.TABLE, Output.WIDE}:
         raise typer.BadParameter("--watch requires --output table or wide")
     node_table = NodeTable(sandbox, labels, sort, bars, output)

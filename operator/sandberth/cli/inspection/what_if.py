@@ -207,7 +207,8 @@ def example(obstacle: "Obstacle") -> str:
 
 def _headline(answer: "Estimate", parameters: "Parameters") -> str:
 
-    nominal, limit = answer.requirements.nominal, _memory_limit_bytes(answer)
+    nominal = answer.requirements.nominal
+    limit = _memory_limit_bytes(answer)
     up_to = "" if limit is None else f" up to {bytes_text(limit)}"
     selector = "".join(f", {key}={value}" for key, value in answer.requirements.constraints.node_selector)
     k = "all" if parameters.sample_size is None else parameters.sample_size
@@ -228,7 +229,8 @@ def _memory_limit_bytes(answer: "Estimate") -> int | None:
 
 def _document(answer: "Estimate") -> dict[str, Any]:
 
-    found, nominal = answer.forecast, answer.requirements.nominal
+    found = answer.forecast
+    nominal = answer.requirements.nominal
     size = {"cpu": format_cpu(nominal.cpu_millicores), "memory": format_bytes(nominal.memory_bytes)}
     if (limit := _memory_limit_bytes(answer)) is not None:
         size["memoryLimit"] = format_bytes(limit)

@@ -250,7 +250,9 @@ def run_bench(
         no_requests=no_requests,
     )
     _check_pool_options(parameters)
-    usage, flags, interval = _background(background), checked(flag or []), duration_seconds(report_interval)
+    usage = _background(background)
+    flags = checked(flag or [])
+    interval = duration_seconds(report_interval)
     with one_line_errors(), interruptible():
         if not hasattr(os, "sysconf"):
             raise SandberthError("bench runs on Linux only; on Windows, use WSL")
@@ -261,7 +263,8 @@ def run_bench(
         from sandberth.lab.cluster.display import display_for_stderr  # noqa: PLC0415
 
         make_folder(output_dir)
-        plan, scores = None, SCORED_POD_TARGET in targets
+        plan = None
+        scores = SCORED_POD_TARGET in targets
         if bed:
             plan = ClusterPlan(bed, bed_nodes, bed_node_cpu, usage, interval, flags, seed, keep, as_tenant, scores)
         content, runs = measure(parameters, plan, kubeconfig, display_for_stderr(), output_dir, clean=clean)

@@ -65,7 +65,8 @@ def _quantity(pattern: re.Pattern[str], example: str) -> Callable[[str], str]:
     return check
 
 
-_cpu, _memory = _quantity(_CPU, "192 or 500m"), _quantity(_MEMORY, "512Gi")
+_cpu = _quantity(_CPU, "192 or 500m")
+_memory = _quantity(_MEMORY, "512Gi")
 Name = Annotated[str, typer.Option(help="Name of the cluster; several can run at once.", callback=_cluster_name)]
 ProviderOption = Annotated[
     Provider,
@@ -194,7 +195,8 @@ def up(
 
 def _existing_options(cluster: "LocalCluster", asked: ClusterOptions, context: typer.Context) -> ClusterOptions:
     """Return the options of an existing cluster. Raises ClusterError if a command-line option contradicts them."""
-    wanted, present = asdict(asked), asdict(cluster.options)
+    wanted = asdict(asked)
+    present = asdict(cluster.options)
     different = [
         f"--{option.replace('_', '-')} is {value}, not {wanted[option]}"
         for option, value in present.items()
@@ -317,7 +319,8 @@ def _cluster(name: str, provider: Provider | None) -> "LocalCluster | KindCluste
     from sandberth.lab.cluster.kind.cluster import KindCluster  # noqa: PLC0415
     from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
 
-    kind, local = KindCluster(name), LocalCluster(name)
+    kind = KindCluster(name)
+    local = LocalCluster(name)
     present = Provider.KIND if kind.exists() else Provider.LOCAL if local.exists() else None
     if provider is not None and present is not None and provider is not present:
         raise ClusterError(f"cluster {name} is a {present} cluster, not {provider}")

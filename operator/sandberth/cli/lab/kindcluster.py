@@ -89,7 +89,8 @@ def build() -> None:
     from sandberth.lab.cluster.programs import ensure_programs  # noqa: PLC0415
     from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
 
-    docker, progress = find_docker(), progress_for_stderr()
+    docker = find_docker()
+    progress = progress_for_stderr()
     node_image = ensure_node_image(docker, AUTO, progress)
     ensure_programs(("kind", "kubectl"), progress)
     build_image(docker, progress)

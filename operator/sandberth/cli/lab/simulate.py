@@ -26,8 +26,13 @@ if TYPE_CHECKING:
 
     from sandberth.lab.sim.settings import Settings
 
-_WORK, _NODES, _OPERATOR = "Workload", "Nodes and reports", "The operator"
-_POOL, _IMAGES, _MEMORY, _RESULT = "Warm pool", "Images", "Scenario memory", "Runs and output"
+_WORK = "Workload"
+_NODES = "Nodes and reports"
+_OPERATOR = "The operator"
+_POOL = "Warm pool"
+_IMAGES = "Images"
+_MEMORY = "Scenario memory"
+_RESULT = "Runs and output"
 
 
 class ScenarioName(StrEnum):
@@ -318,7 +323,8 @@ def _replay(changes: dict[str, Any], memory_changes: dict[str, Any], output: Tab
     from sandberth.lab.sim.progress import progress_bar  # noqa: PLC0415
     from sandberth.lab.sim.scenarios import SCENARIOS  # noqa: PLC0415
 
-    settings, memory = replace(SCENARIOS[ScenarioName.MEMORY], **changes), MemorySettings(**memory_changes)
+    settings = replace(SCENARIOS[ScenarioName.MEMORY], **changes)
+    memory = MemorySettings(**memory_changes)
     if any(size.reserved_bytes > memory.node_bytes for size in memory.sizes):
         raise typer.BadParameter("reserves more than a node has; raise --node-memory", param_hint="'--memory'")
     with interruptible(), progress_bar(ScenarioName.MEMORY) as progress:

@@ -56,7 +56,8 @@ def exec_command(
     """
     from sandberth.cli.sandboxes.shell.programs import run_command  # noqa: PLC0415 - Import late to keep --help fast.
 
-    variables, tty = variables_of(env or (), os.environ), usable_tty(stdin=stdin, tty=tty)
+    variables = variables_of(env or (), os.environ)
+    tty = usable_tty(stdin=stdin, tty=tty)
 
     async def action(client: "AsyncClient") -> int:
         sandbox = await client.get(name)
@@ -94,7 +95,8 @@ def show_logs(
     """
     from sandberth.cli.sandboxes.shell.streams import write_all  # noqa: PLC0415
 
-    lines, seconds = None if tail < 0 else tail, _since_seconds(since) if since else None
+    lines = None if tail < 0 else tail
+    seconds = _since_seconds(since) if since else None
 
     async def action(client: "AsyncClient") -> None:
         sandbox = await client.get(name)
@@ -123,7 +125,8 @@ def copy_files(
 
     Example: sandberth cp ./data box:/tmp/
     """
-    from_remote, to_remote = remote_of(source), remote_of(destination)
+    from_remote = remote_of(source)
+    to_remote = remote_of(destination)
     remote = from_remote or to_remote
     if remote is None or (from_remote and to_remote):
         raise typer.BadParameter(

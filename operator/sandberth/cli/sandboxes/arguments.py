@@ -56,7 +56,8 @@ def variables_of(words: Iterable[str], environment: Mapping[str, str]) -> dict[s
 def ports_of(text: str) -> tuple[int, int]:
     """Return the local and the remote port of REMOTE, LOCAL:REMOTE or :REMOTE. Local port 0 means any."""
     if found := _PORTS.fullmatch(text.strip()):
-        local, remote = int(found[2] if found[1] is None else found[1] or 0), int(found[2])
+        local = int(found[2] if found[1] is None else found[1] or 0)
+        remote = int(found[2])
         if remote and max(local, remote) <= 65_535:
             return local, remote
     raise typer.BadParameter(f"{text!r} is not PORT, LOCAL:PORT or :PORT, with numbers from 1 to 65535")

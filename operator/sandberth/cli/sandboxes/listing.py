@@ -106,7 +106,8 @@ def is_asked_for(sandbox: Mapping[str, Any], phases: Collection[Phase] | None, n
 
 
 def row(sandbox: Mapping[str, Any], now: datetime, *, with_namespace: bool = False) -> tuple[Cell, ...]:
-    metadata, status = sandbox["metadata"], sandbox.get("status") or {}
+    metadata = sandbox["metadata"]
+    status = sandbox.get("status") or {}
     size = status.get("resources") or {}
     limit = MEMORY_LIMIT.value_in(sandbox.get("spec") or {})
     decision = status.get("placement") or {}
@@ -143,7 +144,8 @@ def state_text(sandbox: Mapping[str, Any]) -> str:
     """Return the phase, reason and message of a Sandbox as one string: `Pending, NoEligibleNode: ...`."""
     cause = reason_condition(sandbox)
     phase = (sandbox.get("status") or {}).get("phase") or "not seen by the operator yet"
-    reason, message = cause.get("reason"), cause.get("message")
+    reason = cause.get("reason")
+    message = cause.get("message")
     return f"{phase}{f', {reason}' if reason and reason != phase else ''}{f': {message}' if message else ''}"
 
 

@@ -58,7 +58,8 @@ def _pieces(source: Path, root: str | None) -> Iterator[bytes]:
         elif name is not None:
             info = tarfile.TarInfo(name)
             info.type = _TYPES[stat.S_IFMT(found.st_mode)]
-            info.mode, info.mtime = found.st_mode & _MODE, int(found.st_mtime)
+            info.mode = found.st_mode & _MODE
+            info.mtime = int(found.st_mtime)
             if info.issym():
                 info.linkname = os.readlink(path)
             elif info.isreg():
@@ -66,7 +67,8 @@ def _pieces(source: Path, root: str | None) -> Iterator[bytes]:
                 if first == name:
                     info.size = found.st_size
                 else:
-                    info.type, info.linkname = tarfile.LNKTYPE, first
+                    info.type = tarfile.LNKTYPE
+                    info.linkname = first
             yield info.tobuf(tarfile.GNU_FORMAT)
             if info.size:
                 yield from content_of(path, info.size)
@@ -150,7 +152,8 @@ class _Unpacker:
         self._unfinished: list[tuple[str, tarfile.TarInfo]] = []
 
     def add(self, info: tarfile.TarInfo) -> None:
-        is_first, self._is_first = self._is_first, False
+        is_first = self._is_first
+        self._is_first = False
         path = self._target if is_first else self._path(info.name)
         if is_first:
             if not (info.isdir() or info.isreg()):

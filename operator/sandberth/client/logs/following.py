@@ -122,7 +122,8 @@ class FollowedLog:
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
         """Yield the log's bytes. Raises LogLost, Unreachable after `retry_seconds` of failures, and ApiError."""
-        worked_at, failures = time.monotonic(), 0
+        worked_at = time.monotonic()
+        failures = 0
         while True:
             # 1. Open a log stream and yield its chunks until it ends.
             attempt = _Attempt()
@@ -130,7 +131,8 @@ class FollowedLog:
                 async for chunk in chunks:
                     yield chunk
             if attempt.has_worked:
-                worked_at, failures = time.monotonic(), 0
+                worked_at = time.monotonic()
+                failures = 0
             # 2. Stop if the container has ended and all of its log has been delivered.
             if await self._settle(attempt):
                 return
@@ -150,11 +152,13 @@ class FollowedLog:
 
     async def _stream(self, attempt: _Attempt) -> AsyncGenerator[bytes, None]:
         """Yield the new bytes of one stream, and record the result in `attempt`. Raise errors that would recur."""
-        gaps, waiting_since = self._position.gaps, math.inf
+        gaps = self._position.gaps
+        waiting_since = math.inf
 
         def opened() -> None:
             nonlocal waiting_since
-            self._was_opened, waiting_since = True, time.monotonic()
+            self._was_opened = True
+            waiting_since = time.monotonic()
 
         try:
             await self._check_tail()
@@ -239,7 +243,8 @@ class FollowedLog:
 
     async def _update_container(self, wait_seconds: float) -> None:
         """Read the container's state, and wait up to `wait_seconds` for it to end."""
-        deadline, tries = time.monotonic() + wait_seconds, 0
+        deadline = time.monotonic() + wait_seconds
+        tries = 0
         while True:
             self._container = self._state(await self._read_pod())
             if self._container is not _Container.RUNNING or time.monotonic() >= deadline:
@@ -251,7 +256,8 @@ class FollowedLog:
         if pod is None or pod["metadata"]["uid"] != self._uid:
             return _Container.GONE
         status = self._status(pod)
-        restarts, state = status.get("restartCount", 0) - self._restarts, status.get("state") or {}
+        restarts = status.get("restartCount", 0) - self._restarts
+        state = status.get("state") or {}
         if restarts > 0:
             # After a container restart, the log being streamed becomes the container's `previous` log. The kubelet
             # keeps only one previous log, so that log is gone once the restarted container ends too.

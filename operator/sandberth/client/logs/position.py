@@ -69,10 +69,13 @@ class LogPosition:
         self._skip_bytes -= skipped
         text = self._hold_undecided(text[skipped:])
         parts = _LINE_START.split(text)
-        start, newest = 1, max(parts[1::2], default=b"")
+        start = 1
+        newest = max(parts[1::2], default=b"")
         if newest > self._anchor_time:
             start = text.index(b"\n" + newest) + 1
-            self._anchor_time, self._sample, self._received_bytes = newest, b"", 0
+            self._anchor_time = newest
+            self._sample = b""
+            self._received_bytes = 0
         self._sample += text[start : start + _SAMPLE_BYTES - len(self._sample)]
         self._received_bytes += len(text) - start
         return (text if self._keeps_timestamps else b"\n".join(parts[::2]))[1:]
@@ -88,7 +91,8 @@ class LogPosition:
                 self._held = text[-_SAMPLE_BYTES:]
                 return b""
             self.gaps += 1
-            start, self._skip_bytes = newer.start(1), 0
+            start = newer.start(1)
+            self._skip_bytes = 0
         self._is_searching = False
         return b"\n" + text[start:]
 

@@ -33,7 +33,8 @@ class Logs:
     ) -> None:
         self._requests = requests
         self._locator = locator
-        self._namespace, self._name = sandbox.namespace, sandbox.name
+        self._namespace = sandbox.namespace
+        self._name = sandbox.name
         container = sandbox.container if container is None else container
         self._params: dict[str, str | int] = {"container": container} if container else {}
         if tail is not None:
@@ -105,7 +106,8 @@ class Logs:
             raise about_the_pod(translated, self._namespace, self._name) from error
 
     async def _open(self, pod: Pod, *, follow: bool) -> AsyncGenerator[bytes, None]:
-        connection, path = await self._requests.connection(), f"{pod.path}/log"
+        connection = await self._requests.connection()
+        path = f"{pod.path}/log"
         confirm = partial(self._locator.confirm, pod)
         if follow:
             try:

@@ -58,7 +58,9 @@ class AdmissionHistory:
         known.distrusted_pods = _UNCHANGED_PODS_TO_FORGET if is_changed else max(0, known.distrusted_pods - 1)
 
     def learn_from_rejection(self, namespace: str, message: str) -> None:
-        known, least, ratio = self._of(namespace), _LEAST_CPU.search(message), _MOST_RATIO.search(message)
+        known = self._of(namespace)
+        least = _LEAST_CPU.search(message)
+        ratio = _MOST_RATIO.search(message)
         if _GATED in message:
             known.distrusted_pods = _UNCHANGED_PODS_TO_FORGET
         if least or ratio:
@@ -75,14 +77,16 @@ class AdmissionHistory:
 
     def within_limit_range(self, requirements: Requirements) -> Requirements:
         """Return requirements whose CPU is divided no further than the namespace's LimitRange allows."""
-        known, cpu = self._of(requirements.namespace), requirements.nominal.cpu_millicores
+        known = self._of(requirements.namespace)
+        cpu = requirements.nominal.cpu_millicores
         self._expire_limit_range(known)
         least = min(cpu, max(known.least_cpu, ceil(cpu / known.most_ratio)))
         return replace(requirements, least_cpu=least) if least and requirements.divides_cpu else requirements
 
     def take_dry_run(self, requirements: Requirements) -> bool:
         """Return True once a minute for the Sandboxes of a namespace that have these requirements."""
-        known, now_s = self._of(requirements.namespace), self._now_s()
+        known = self._of(requirements.namespace)
+        now_s = self._now_s()
         known.tried_s = {key: at_s for key, at_s in known.tried_s.items() if now_s - at_s < _RETRY_SECONDS}
         if requirements in known.tried_s or len(known.tried_s) >= _MOST_TRIES:
             return False
@@ -111,11 +115,13 @@ class AdmissionHistory:
     def _let_pass(self, known: _Namespace) -> None:
         if known.first_answer is not None:
             known.first_answer.set()
-        known.first_answer, known.answered_s = None, self._now_s()
+        known.first_answer = None
+        known.answered_s = self._now_s()
 
     def _expire_limit_range(self, known: _Namespace) -> None:
         if self._now_s() - known.limit_range_s >= _LIMIT_RANGE_SECONDS:
-            known.least_cpu, known.most_ratio = 0, inf
+            known.least_cpu = 0
+            known.most_ratio = inf
 
     def _of(self, namespace: str) -> _Namespace:
         known = self._namespaces.pop(namespace, None) or _Namespace()

@@ -98,7 +98,8 @@ class EventHandlers:
 
         From the first call on, this process judges health itself. Until then it follows the NodeCapacities.
         """
-        self._judges_health, fleet = True, self._state.fleet
+        self._judges_health = True
+        fleet = self._state.fleet
         for uid in fleet.starts.review(self._state.now_s()) & fleet.nodes.keys():
             for subscriber in self._subscribers:
                 subscriber.handle_node_change(NodeChange(fleet.nodes[uid], is_new=False, readiness_changed=False))
@@ -135,9 +136,11 @@ class EventHandlers:
         node = fleet.by_name(capacity.name)
         if node is None or capacity.owner_node_uid != node.facts.uid:
             return
-        spec, status = capacity.spec, capacity.status
+        spec = capacity.spec
+        status = capacity.status
         settings = NodeSettings(spec.overcommit_percent, spec.max_sandboxes, spec.max_starting, spec.unschedulable)
-        settings_changed, last = fleet.set_settings(node.facts.uid, settings), node.account.report
+        settings_changed = fleet.set_settings(node.facts.uid, settings)
+        last = node.account.report
         if status.report is not None:
             self._process_report(capacity, status.report, node)
         if not self._judges_health:
@@ -161,7 +164,8 @@ class EventHandlers:
                 self._stranded.add(pod.uid)
 
     def _process_report(self, capacity: NodeCapacity, report: StoredReport, node: FleetNode) -> None:
-        uid, last = node.facts.uid, node.account.report
+        uid = node.facts.uid
+        last = node.account.report
         is_applied = last is not None and (last.history, last.version) == (capacity.uid, report.version)
         if is_applied or self._rejected.get(uid) == (capacity.uid, report):
             return
@@ -213,7 +217,8 @@ class EventHandlers:
 
     def apply_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         """Apply a Pod change to the ledger and to the indexes of Pods and images."""
-        pod, ledger = new or old, self._state.ledger
+        pod = new or old
+        ledger = self._state.ledger
         if pod is None:
             return
         if lost_its_owner(old, pod):
@@ -263,7 +268,8 @@ class EventHandlers:
         # proves little, because it starts without the network plugin.
         if old is None or new is None or node is None or old.main_ran or new.deleting or not new.start_hash:
             return
-        starts, start = self._state.fleet.starts, start_of(new)
+        starts = self._state.fleet.starts
+        start = start_of(new)
         # nodes/stuckpods.py counts missing addresses, and no node is to blame for its architecture.
         if new.start_failure and not (old.start_failure or new.lacks_network or NO_PLATFORM.search(new.start_failure)):
             now_s = self._state.now_s()
@@ -274,8 +280,10 @@ class EventHandlers:
     def _apply_images(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if old is not None and old.terminal:
             return  # `images.remove_pod` was already called when the Pod ended.
-        images, now_s = self._state.fleet.images, self._state.now_s()
-        before, after = image_use_of(old), image_use_of(new)
+        images = self._state.fleet.images
+        now_s = self._state.now_s()
+        before = image_use_of(old)
+        after = image_use_of(new)
         if before == after and not (new is not None and new.terminal):
             return  # Most changes of a Pod say nothing new about its images.
         if after is not None:
@@ -286,7 +294,8 @@ class EventHandlers:
             images.remove_pod(after, now_s)
 
     def _index(self, pod: PodFacts, *, present: bool) -> None:
-        owner, pods_of = pod.owner_uid, self._state.pods_of
+        owner = pod.owner_uid
+        pods_of = self._state.pods_of
         if owner is None:
             return
         if present:

@@ -58,7 +58,9 @@ class FlagSource:
 
     async def read(self) -> None:
         """Read and apply the ConfigMap. Raises ApiError or Unreachable."""
-        version, api, namespace = self.version, self._state.api, self._state.settings.namespace
+        version = self.version
+        api = self._state.api
+        namespace = self._state.settings.namespace
         body = await api.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
         self.installed_lines = self.installed_lines or await read_installed_flags(api.client, namespace, body)
         # If the watch delivered the ConfigMap during this read, a "not found" response is outdated and is ignored.
@@ -79,7 +81,8 @@ class FlagSource:
         self.installed_lines = annotations_of(body).get(INSTALLED_ANNOTATION, self.installed_lines)
         last_good = self._state.flags if self.is_read else None
         reading = read_configmap(body, last_good, installed_lines=self.installed_lines)
-        self.configmap, self.is_read = body, True
+        self.configmap = body
+        self.is_read = True
         self.observed.set()
         self.wrong = {names.INVALID_FLAG: len(reading.problems), _UNKNOWN_FLAG: len(reading.unknown)}
         self._report_problems(body, reading)

@@ -25,7 +25,8 @@ _EXPLANATION = {
 
 async def publish_flags(state: State, source: FlagSource) -> None:
     """Update the status ConfigMap after each read of the flags, until cancelled."""
-    failures, was_published = 0, True
+    failures = 0
+    was_published = True
     while True:
         await source.observed.wait()
         source.observed.clear()
@@ -40,7 +41,8 @@ async def publish_flags(state: State, source: FlagSource) -> None:
         if was_published and not is_published:
             name = names.FLAGS_STATUS_CONFIGMAP
             LOG.warning("ConfigMap %s is missing or forbidden. Apply the manifests of this version.", name)
-        failures, was_published = 0, is_published
+        failures = 0
+        was_published = is_published
 
 
 async def _publish(state: State, source: FlagSource) -> bool:
@@ -53,7 +55,8 @@ async def _publish(state: State, source: FlagSource) -> bool:
     if flags is not None and source.installed_lines and INSTALLED_ANNOTATION not in annotations_of(flags):
         annotations = {INSTALLED_ANNOTATION: source.installed_lines, **_EXPLANATION}
         source.observe(await state.api.patch_configmap(flags, annotations))
-    values, published = state.flags.by_key(), status.get("data") or {}
+    values = state.flags.by_key()
+    published = status.get("data") or {}
     version = "" if source.configmap is None else source.configmap["metadata"]["resourceVersion"]
     wanted = {
         names.OBSERVED_VERSION_ANNOTATION: version,

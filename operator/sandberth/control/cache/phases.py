@@ -27,8 +27,10 @@ class PhaseCounts:
         self._unreported: dict[str, dict[str, float]] = {}
 
     def apply(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
-        old_phase, old_reason = ("", "") if old is None else (old.phase, old.waits_for)
-        new_phase, new_reason = ("", "") if new is None else (new.phase, new.waits_for)
+        old_phase = "" if old is None else old.phase
+        new_phase = "" if new is None else new.phase
+        old_reason = "" if old is None else old.waits_for
+        new_reason = "" if new is None else new.waits_for
         if old_phase != new_phase:
             if old_phase:
                 self.phases[old_phase] -= 1

@@ -125,7 +125,8 @@ class Resync:
                     # cache.
                     await asyncio.sleep(_SETTLING_SECONDS)
             self._something_relisted.clear()
-            wanted, self._relisted = self._relisted, set()
+            wanted = self._relisted
+            self._relisted = set()
             is_round = self._state.now_s() >= next_round_s
             if is_round or _FLAGS in wanted:
                 # Reread the flags, because kopf misses a deletion of the ConfigMap while the watch is broken.
@@ -159,7 +160,8 @@ class Resync:
             return
         self.access.record_success(stream.name)
         if is_round:
-            event_counts, stream.event_counts = stream.event_counts, self._state.stores.event_counts[stream.name]
+            event_counts = stream.event_counts
+            stream.event_counts = self._state.stores.event_counts[stream.name]
             # A watch counts as silent if it has missed changes and has delivered no event since the last resync.
             is_silent = missed and event_counts == stream.event_counts
             stream.missed_in_a_row = stream.missed_in_a_row + 1 if is_silent else 0
@@ -224,7 +226,9 @@ class Resync:
 
     async def _repair(self, stream: _Stream) -> int:
         """Apply the changes that the watch has missed, found by listing metadata, and return their number."""
-        store, present, changed = stream.store, set[str](), list[Key]()
+        store = stream.store
+        present = set[str]()
+        changed = list[Key]()
         async for page in pages(self._state.api.client, stream.path(), accept=METADATA_LIST):
             keys = [raw_key(raw) for raw in page.items or ()]
             present.update(key.uid for key in keys)

@@ -60,7 +60,8 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
     """Return the cache entry for a Sandbox: everything but the managed fields."""
     metadata = {key: value for key, value in body["metadata"].items() if key != "managedFields"}
     kept = {"metadata": metadata, "spec": body.get("spec") or {}, "status": body.get("status") or {}}
-    problem, wrong = "", [part for part in ("spec", "status") if not _is_cacheable([kept[part]])]
+    problem = ""
+    wrong = [part for part in ("spec", "status") if not _is_cacheable([kept[part]])]
     # An unreadable Sandbox is cached with an empty spec, so that it is never given a node.
     content = msgspec.json.encode(kept | {part: {} for part in ("spec", *wrong)} if wrong else kept)
     # Copying saves memory in the cache, because the JSON encoder returns an oversized buffer.

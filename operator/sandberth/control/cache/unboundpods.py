@@ -48,7 +48,8 @@ class UnboundPods:
                         "The operator may not create pods/binding and patch pods/status, so it leaves waiting Pods to "
                         "kube-scheduler: apply the manifests or the chart of this version."
                     )
-                self._is_permitted, self._checked_s = is_permitted, self._now_s()
+                self._is_permitted = is_permitted
+                self._checked_s = self._now_s()
         return self._is_permitted
 
     def doubt_permission(self) -> None:

@@ -55,7 +55,8 @@ class Rows:
     def build(
         self, fleet: Fleet, *, overcommit_percent: int, now_s: float, pool_uids: Container[str] = ()
     ) -> list[Row]:
-        known, self._known = self._known, {}
+        known = self._known
+        self._known = {}
         rows = [
             _row(node, self._refresh_sums(node, known), overcommit_percent, now_s, pool_uids)
             for node in tuple(fleet.nodes.values())
@@ -83,7 +84,8 @@ def _sums(account: Account) -> _Sums:
 
 
 def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float, pool_uids: Container[str]) -> Row:
-    account, allocatable = node.account, node.facts.allocatable
+    account = node.account
+    allocatable = node.facts.allocatable
     age = account.report_age_seconds(now_s)
     used = None if account.report is None else account.report.used
     cells = (

@@ -137,7 +137,8 @@ class Election:
 
     async def _write(self, over: Record | None) -> None:
         spec = self._spec(self.candidate.identity, ceil(self.candidate.timing.duration_seconds))
-        self._sent_at_s, self._sent_time = self._now_s(), spec["renewTime"]
+        self._sent_at_s = self._now_s()
+        self._sent_time = spec["renewTime"]
         await self._send(spec, create=over is None)
         self._note_written()
 

@@ -64,7 +64,8 @@ class NetworkController:
             by_name = {"fieldSelector": f"metadata.name={name}"}
             self._informers.append(informer(network_policy_path(), store, decode_policy, params=by_name))
             store.subscribe(self._handle_policy)
-        networks.read_problem, networks.request_policies = self._read_problem, self._enqueue
+        networks.read_problem = self._read_problem
+        networks.request_policies = self._enqueue
         networks.namespaces.subscribe(self._handle_namespace)
         state.stores.pods.subscribe(self._handle_pod)
 
@@ -178,7 +179,8 @@ class NetworkController:
             self._networks.record_write(namespace)
 
     async def _reconcile(self, name: str) -> None:
-        networks, namespace = self._networks, self._networks.namespaces.by_name("", name)
+        networks = self._networks
+        namespace = self._networks.namespaces.by_name("", name)
         # A terminating namespace needs no repair: it rejects new objects, and loses its Pods before its
         # NetworkPolicies.
         if namespace is None or namespace.is_terminating or not all(each.is_synced for each in self._informers):

@@ -96,7 +96,8 @@ class Capacities:
         capacity = self._state.stores.capacities.by_name("", node.facts.name)
         if capacity is None or capacity.owner_node_uid != node.facts.uid:
             return False
-        status, now_s = capacity.status, self._state.now_s()
+        status = capacity.status
+        now_s = self._state.now_s()
         reasons: dict[NodeCapacityCondition, tuple[bool, str]] = {
             NodeCapacityCondition.FRESH: fresh_reason(node.account, now_s),
             NodeCapacityCondition.SCHEDULABLE: schedulable_reason(
@@ -129,7 +130,8 @@ class Capacities:
 
 def view_of(node: Node, mode: AccountingMode, now_s: float) -> NodeCapacityView:
     """Return a node's `status.view`: the CPU and memory that placement counts, and the number of Sandboxes."""
-    account, health = node.account, node.health
+    account = node.account
+    health = node.health
     accounted = account.accounted(mode, now_s)
     failing = FailingStarts(namespaces=tuple(sorted(health.namespaces)), cause=health.cause)
     return NodeCapacityView(
@@ -175,7 +177,9 @@ def schedulable_reason(node: Node, overcommit_percent: int, now_s: float) -> tup
 
 
 def _is_full(node: Node, overcommit_percent: int) -> bool:
-    account, allocatable, limit = node.account, node.facts.allocatable, node.settings.max_sandboxes
+    account = node.account
+    allocatable = node.facts.allocatable
+    limit = node.settings.max_sandboxes
     return not account.warm and (  # A node with warm Pods is not full: they can be claimed or preempted.
         len(account.allocations) >= allocatable.pods
         or account.requested.cpu >= allocatable.cpu_millicores

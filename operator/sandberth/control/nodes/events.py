@@ -26,7 +26,8 @@ def report_failing_starts(state: State, node: Node) -> None:
 
 
 def _report(state: State, node: Node, reason: str, message: str) -> None:
-    about, now_s = About("v1", "Node", "default", node.facts.name, node.facts.uid), state.now_s()
+    about = About("v1", "Node", "default", node.facts.name, node.facts.uid)
+    now_s = state.now_s()
     if state.events.allows(about, reason, now_s):
         state.events.record(state.metrics, now_s, about, reason, message)
 

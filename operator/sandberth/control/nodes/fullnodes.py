@@ -36,7 +36,8 @@ class FullNodes:
 
     async def run(self) -> None:
         while True:
-            began_s, changes = self._state.now_s(), self.plan()
+            began_s = self._state.now_s()
+            changes = self.plan()
             pause = max(_ROUND_SECONDS, _PAUSE_FACTOR * (self._state.now_s() - began_s))
             errors = [error for pod in changes if (error := await self._toggle(pod))]
             if errors:
@@ -45,8 +46,10 @@ class FullNodes:
 
     def plan(self) -> list[PodFacts]:
         """Note which nodes are full now, and return the Pods that must gain or lose the label."""
-        state, now_s = self._state, self._state.now_s()
-        kinds, parameters = list(islice(dict.fromkeys(self._waiting.values()), _MOST_KINDS)), state.flags.parameters
+        state = self._state
+        now_s = self._state.now_s()
+        kinds = list(islice(dict.fromkeys(self._waiting.values()), _MOST_KINDS))
+        parameters = state.flags.parameters
         for pod in self._labelled.values():
             self._full_at_s.setdefault(pod.node_name, now_s)  # An earlier leader has marked it.
         for node in state.fleet.nodes.values() if kinds else ():

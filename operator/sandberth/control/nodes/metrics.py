@@ -160,7 +160,8 @@ def _sample(node: Node, now_s: float, parameters: Parameters, *, is_standby: boo
 
 
 def _lines(metric: NodeMetric, samples: list[tuple[str, NodeSample]]) -> Iterator[str]:
-    name, value_of = metric.name, metric.value
+    name = metric.name
+    value_of = metric.value
     yield f"# HELP {name} {metric.text}\n# TYPE {name} gauge\n"
     for labels, sample in samples:
         value = value_of(sample)

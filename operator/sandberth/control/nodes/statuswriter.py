@@ -23,7 +23,8 @@ _TICKS_PER_ROUND = 40
 _WRITES_AT_ONCE = 8
 _LOAD_WRITES_PER_TICK = 4
 # A burst is more than _BURST_PODS Pod additions or removals within _BURST_SECONDS.
-_BURST_PODS, _BURST_SECONDS = 20, 3.0
+_BURST_PODS = 20
+_BURST_SECONDS = 3.0
 _BACKLOG = 16  # Node status writes pause while this many new Sandboxes are waiting for their first status.
 _LONGEST_PAUSE_SECONDS = 30.0
 

@@ -51,7 +51,8 @@ class StuckPods:
 
     async def check(self) -> None:
         """List the Events of each namespace that has a Pod whose check is due."""
-        now_s, by_namespace = self._state.now_s(), dict[str, list[PodFacts]]()
+        now_s = self._state.now_s()
+        by_namespace = dict[str, list[PodFacts]]()
         for uid, wait in self._waits.items():
             if wait.check_at_s <= now_s and (pod := self._state.stores.pods.get(uid)) is not None:
                 by_namespace.setdefault(pod.namespace, []).append(pod)
@@ -85,7 +86,8 @@ class StuckPods:
         state = self._state
         if not pod.start_failure:
             state.stores.pods.revise(replace(pod, start_failure=cause))
-        node, wait = state.fleet.by_name(pod.node_name), self._waits.get(pod.uid)
+        node = state.fleet.by_name(pod.node_name)
+        wait = self._waits.get(pod.uid)
         if (
             node is None
             or wait is None
@@ -94,7 +96,8 @@ class StuckPods:
             or pod.node_uid not in {"", node.facts.uid}
         ):
             return
-        starts, start = state.fleet.starts, start_of(pod)
+        starts = state.fleet.starts
+        start = start_of(pod)
         if not _ABOUT_NETWORK.search(cause):
             starts.count_failure(node.health, start, cause, state.now_s())
         elif not starts.count_missing_address(node.health, start, cause, state.now_s(), times=times):

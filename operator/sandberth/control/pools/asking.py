@@ -19,7 +19,8 @@ _WRITES_AT_ONCE = 32
 
 async def ask_for_nodes(state: State, template: Template, memory: PoolMemory, inventory: Inventory) -> None:
     """Mark a pool's unbound Pods, and add more to `memory.creates`. Raises ApiError or Unreachable."""
-    after, now_s = state.settings.scheduler_after_seconds, state.now_s()
+    after = state.settings.scheduler_after_seconds
+    now_s = state.now_s()
     memory.lacks_nodes_since_s = min(memory.lacks_nodes_since_s, now_s)
     if after is None or now_s - memory.lacks_nodes_since_s < after or scheduler_features(template.pool.sandbox.spec):
         return

@@ -90,14 +90,19 @@ class Conflicts:
 
     async def choose_victims(self) -> list[str]:
         """Return the UIDs of the warm Pods to delete now, and pause their pools. Raises ApiError or Unreachable."""
-        now_s, victims = self._state.now_s(), []
+        now_s = self._state.now_s()
+        victims = []
         self._tries = {key: each for key, each in self._tries.items() if now_s - each[-1][1] < _TRIES_FORGOTTEN_SECONDS}
         self._pauses = {key: each for key, each in self._pauses.items() if self._is_waiting(key)}
         self._state.warm.cleared = {key: node for key, node in self._state.warm.cleared.items() if key in self._pauses}
         for stuck in list(islice((each for each in self._stuck.values() if each.due_s <= now_s), _PODS_IN_A_ROUND)):
-            pod, key = stuck.pod, stuck.pod.owner_uid or stuck.pod.uid
+            pod = stuck.pod
+            key = stuck.pod.owner_uid or stuck.pod.uid
             tried = self._tries.get(key, [])
-            node_name, pods = await self._find(pod, [name for name, _ in tried]) if len(tried) < _TRIES else ("", [])
+            node_name = ""
+            pods: list[PodFacts] = []
+            if len(tried) < _TRIES:
+                node_name, pods = await self._find(pod, [name for name, _ in tried])
             stuck.due_s = now_s + _BIND_SECONDS
             if pods and pod.uid in self._stuck:
                 paused = {each.warm.pool_uid for each in pods if each.warm is not None}
@@ -116,7 +121,8 @@ class Conflicts:
         body = await state.api.get(pod_path(pod.namespace, pod.name))
         if body is None:
             return "", []
-        spec, labels = body["spec"], body["metadata"].get("labels") or {}
+        spec = body["spec"]
+        labels = body["metadata"].get("labels") or {}
         ruled_out = await repelling_nodes(state, anti_affinity_terms(spec.get("affinity"), pod.namespace, labels))
         # The warm Pods that block the unschedulable Pod through an anti-affinity or topology spread rule. They are
         # grouped by topology key, then by the value of that label on their node.
@@ -140,7 +146,8 @@ class Conflicts:
 
     def _yielding(self, cached: CachedPool, pod: PodFacts) -> Iterator[PodFacts]:
         """Yield a pool's Pods that give way to a Pod. For a new warm Pod, only the outdated Pods of its own pool do."""
-        warm, priority = self._state.warm, inf if pod.owner_uid is not None else pod.priority
+        warm = self._state.warm
+        priority = inf if pod.owner_uid is not None else pod.priority
         for each in warm.by_pool.get(cached.pool.uid, {}).values():
             if pod.warm is not None:
                 gives_way = pod.warm.pool_uid == cached.pool.uid and each.uid in cached.outdated
@@ -171,7 +178,8 @@ def _topology_keys(cached: CachedPool, pod: PodFacts, spec: Mapping[str, Any], l
     """Return the topology keys of the rules, on either side, that keep a Pod apart from the Pods of a pool."""
     if not _NEIGHBOURS.search(pod.unschedulable or ""):
         return set()
-    pool, namespace = cached.pool, cached.pool.metadata.namespace
+    pool = cached.pool
+    namespace = cached.pool.metadata.namespace
     given = pod_metadata(pool.sandbox)["labels"]
     warm_labels = {key: value for key, value in given.items() if not pool.spec.is_free(key)}
     warm_labels |= {names.POOL_LABEL: pool.name, names.WARM_LABEL: "", names.ATTEMPT_LABEL: ""}
@@ -189,7 +197,8 @@ def _topology_keys(cached: CachedPool, pod: PodFacts, spec: Mapping[str, Any], l
 
 def _shares_a_scarce_resource(cached: CachedPool, pod: PodFacts, spec: Mapping[str, Any]) -> bool:
     """Return whether the Pods of a pool use the kind of volume or device that a Pod is waiting for."""
-    message, template = pod.unschedulable or "", _template_spec(cached)
+    message = pod.unschedulable or ""
+    template = _template_spec(cached)
     is_same_namespace = cached.pool.metadata.namespace == pod.namespace
     if _EXCLUSIVE_VOLUME in message and is_same_namespace and set(volume_claims(spec)) & set(volume_claims(template)):
         return True

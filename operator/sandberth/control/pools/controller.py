@@ -129,7 +129,8 @@ class PoolController:
             memory = self._memories.get(cached.pool.uid)
             backoff = None if memory is None else memory.backoff
             if backoff is not None and backoff.problem and backoff.problem.reason == PlacedReason.QUOTA_EXCEEDED:
-                backoff.rejections, backoff.retry_at_s = 1, min(backoff.retry_at_s, self._state.now_s() + 2.0)
+                backoff.rejections = 1
+                backoff.retry_at_s = min(backoff.retry_at_s, self._state.now_s() + 2.0)
                 self._enqueue_soon(cached.pool.uid)
 
     def _handle_network_change(self, namespace: str) -> None:
@@ -172,7 +173,8 @@ class PoolController:
             # Repeat unanswered Pod create requests even if the pool is deleted, because the node capacity reserved for
             # them is not released until they get a response.
             await self._refill.send(uid, memory)
-        pool, left = state.stores.pools.get(uid), None
+        pool = state.stores.pools.get(uid)
+        left = None
         if pool is None:
             await self._clean_up_deleted(uid, memory)
         elif isinstance(pool, UnreadablePool):
@@ -188,7 +190,8 @@ class PoolController:
 
     async def _maintain(self, cached: CachedPool, memory: PoolMemory) -> float | None:
         """Bring a pool closer to its spec. Return the seconds until its status can be written, if that must wait."""
-        state, pool = self._state, cached.pool
+        state = self._state
+        pool = cached.pool
         if memory.generation != pool.metadata.generation:
             memory.start_over(pool.metadata.generation)
         template = await self._load_template(cached)
@@ -229,15 +232,18 @@ class PoolController:
 
     async def _load_template(self, cached: CachedPool) -> Template | str:
         """Return the checked template, or why it is invalid. The check may read other objects, so it is cached."""
-        pool, now_s = cached.pool, self._state.now_s()
-        known, version = self._templates.get(pool.uid), template_version(self._state, cached)
+        pool = cached.pool
+        now_s = self._state.now_s()
+        known = self._templates.get(pool.uid)
+        version = template_version(self._state, cached)
         if known is None or known.version != version or known.expires_s < now_s:
             known = _CheckedTemplate(version, now_s + _RECHECK_SECONDS, await self._check(cached, version))
             self._templates[pool.uid] = known
         return known.result
 
     async def _check(self, cached: CachedPool, version: TemplateVersion) -> Template | str:
-        pool, shape = cached.pool, template_shape(self._state, cached)
+        pool = cached.pool
+        shape = template_shape(self._state, cached)
         # Cache the template fields that a Sandbox must match: every claim needs them, and they are slow to compute.
         cached.shape = version, shape
         if pool.sandbox.spec.suspended:
@@ -252,7 +258,8 @@ class PoolController:
 
     async def _delete(self, memory: PoolMemory, pods: Iterable[PodFacts]) -> None:
         """Stop offering warm Pods to Sandboxes, and delete one batch. Its watch events trigger the next batch."""
-        warm, due = self._state.warm, []
+        warm = self._state.warm
+        due = []
         memory.deleted = {uid: version for uid, version in memory.deleted.items() if uid in warm.pods}
         for pod in pods:
             if pod.uid not in warm.discarded:

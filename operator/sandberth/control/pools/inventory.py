@@ -60,7 +60,8 @@ class Inventory:
 
     def take_surplus(self) -> list[PodFacts]:
         """Remove and return the Pods beyond the wanted number. An outdated Pod stays until its replacement is ready."""
-        surplus, self.unbound = self.unbound[self.missing :], self.unbound[: self.missing]
+        surplus = self.unbound[self.missing :]
+        self.unbound = self.unbound[: self.missing]
         lacking = max(0, self.wanted - len(self.ready))
         limits = (
             (self.starting, lacking),
@@ -79,7 +80,9 @@ def take_inventory(
     state: State, pool: SandboxPool, memory: PoolMemory, digest: str | None, requirements: Requirements | None
 ) -> Inventory:
     """Group a pool's Pods by state. `digest` and `requirements` describe its template, or are None if it is invalid."""
-    warm, now_s, max_age = state.warm, state.now_s(), pool.spec.max_age_seconds
+    warm = state.warm
+    now_s = state.now_s()
+    max_age = pool.spec.max_age_seconds
     pods = [pod for pod in warm.by_pool.get(pool.uid, {}).values() if pod.namespace == pool.metadata.namespace]
     pods.sort(key=slot_of)
     memory.ready_s = {
@@ -94,7 +97,8 @@ def take_inventory(
     for pod in pods:
         if warm.is_held(pod.uid):
             continue
-        age, is_current = now_s - memory.created_s[pod.uid], pod.warm is not None and pod.warm.digest == digest
+        age = now_s - memory.created_s[pod.uid]
+        is_current = pod.warm is not None and pod.warm.digest == digest
         is_renewed = pod.warm is not None and pod.warm.restarted_at == pool.restarted_at
         if pod.deleting:
             # A pool does not delete more Pods to make room while some are still terminating. Do not count a terminating

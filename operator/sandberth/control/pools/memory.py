@@ -35,15 +35,18 @@ class PoolBackoff:
 
     def wait(self, problem: Problem, until_s: float) -> None:
         """Record why the pool cannot create Pods, and delay its next create until `until_s`."""
-        self.problem, self.retry_at_s = problem, until_s
+        self.problem = problem
+        self.retry_at_s = until_s
 
     def count_failed_pods(self, failed: list[PodFacts], why: str, now_s: float, rng: Random) -> None:
         """Replace the first failed Pod at once, and back off if more follow. `why` describes the first of them."""
         if now_s - self._pod_failed_s > _FAILURES_FORGOTTEN_SECONDS:
-            self.pod_failure, self._pod_failures = "", 0
+            self.pod_failure = ""
+            self._pod_failures = 0
         if not failed:
             return
-        self.pod_failure, self._pod_failed_s = f"Pod {failed[0].name}: {why}", now_s
+        self.pod_failure = f"Pod {failed[0].name}: {why}"
+        self._pod_failed_s = now_s
         rejected = [pod for pod in failed if not pod.ran and (pod.terminal or not pod.bound or pod.start_failure)]
         self._avoided_until_s |= {pod.node_uid: now_s + _AVOID_NODE_SECONDS for pod in rejected}
         blames_template = len(rejected) < len(failed) or len(self._avoided_until_s) > _FEW_NODES
@@ -86,5 +89,8 @@ class PoolMemory:
 
     def start_over(self, generation: int) -> None:
         """End the backoff, because the spec has changed."""
-        self.generation, self.backoff = generation, PoolBackoff()
-        self.deleted_blocking, self.moves, self.non_root_until_s = 0, 0, -inf
+        self.generation = generation
+        self.backoff = PoolBackoff()
+        self.deleted_blocking = 0
+        self.moves = 0
+        self.non_root_until_s = -inf

@@ -120,11 +120,13 @@ class Preemption:
 
     async def run(self) -> None:
         """Choose and delete the warm Pods to preempt, in rounds, until cancelled."""
-        failures, pause = 0, 0.0
+        failures = 0
+        pause = 0.0
         while True:
             await asyncio.sleep(max(_INTERVAL_SECONDS, pause))
             try:
-                failures, pause = 0, await self._run_round()
+                pause = await self._run_round()
+                failures = 0
             except SandberthError as error:
                 LOG.info("Warm Pods cannot give way: %s; retrying.", error)
                 failures += 1
@@ -176,7 +178,8 @@ class Preemption:
         waiting.demand = Demand(requirements, by_scheduler=True, on_every_node=depends_on_pods, priority=priority)
 
     def _plan_for_capacity(self, pods: list[_Unschedulable]) -> list[str]:
-        state, now_s = self._state, self._state.now_s()
+        state = self._state
+        now_s = self._state.now_s()
         plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of, now_s=now_s)
         for demand in self._sandboxes.without_node()[-_MOST_DEMANDS:]:
             plan.add(demand)
@@ -184,7 +187,8 @@ class Preemption:
             has_room = each.pod.uid in self._unschedulable and each.demand is not None and plan.add(each.demand)
             each.has_room_since_s = min(each.has_room_since_s, now_s) if has_room else inf
             if now_s - each.has_room_since_s > _BIND_SECONDS:
-                each.has_room_since_s, each.ignored_until_s = inf, now_s + _IGNORE_SECONDS
+                each.has_room_since_s = inf
+                each.ignored_until_s = now_s + _IGNORE_SECONDS
         self.kept = plan.kept
         return plan.victims
 
@@ -194,11 +198,14 @@ class Preemption:
 
     async def _choose_for_quota(self) -> list[str]:
         """Return the UIDs of the warm Pods whose deletion lets waiting Sandboxes fit into their quota."""
-        warm, now_s, chosen = self._state.warm, self._state.now_s(), list[str]()
+        warm = self._state.warm
+        now_s = self._state.now_s()
+        chosen = list[str]()
         self._quotas = {key: each for key, each in self._quotas.items() if now_s - each[1] < _QUOTA_KEPT_SECONDS}
         self._quota_freed_s = {name: at_s for name, at_s in self._quota_freed_s.items() if self.needs_quota(name)}
         tries = {uid: each for uid, each in self._quota_tries.items() if now_s - each.deleted_s < _IGNORE_SECONDS}
-        self._quota_tries, untried = tries, _QuotaTries()
+        self._quota_tries = tries
+        untried = _QuotaTries()
         for namespace in list(warm.pools):
             since_s = self._quota_freed_s.get(namespace, now_s - _QUOTA_KEPT_SECONDS) + _QUOTA_LAG_SECONDS
             rejections = self._sandboxes.over_quota(namespace, since_s)

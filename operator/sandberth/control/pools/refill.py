@@ -123,7 +123,8 @@ class Refill:
 
     def _batch_size(self, memory: PoolMemory, inventory: Inventory) -> int:
         """Return how many Pods to create now. Unless the pool runs low, its creates must not delay any Sandbox."""
-        claims, now_s = self._state.warm.claims, self._state.now_s()
+        claims = self._state.warm.claims
+        now_s = self._state.now_s()
         is_low = len(inventory.ready) + len(inventory.starting) < inventory.wanted / _LOW_DIVISOR
         if not is_low and claims.is_burst(now_s):
             return 0
@@ -132,7 +133,8 @@ class Refill:
 
     def _place(self, template: Template, memory: PoolMemory, inventory: Inventory) -> NodeChoice | None:
         """Reserve nodes for some Pods, the unbound ones first. Return the decision if there is no node for any."""
-        state, pool = self._state, template.pool
+        state = self._state
+        pool = template.pool
         starting = Counter(pod.node_uid for pod in inventory.starting if pod.phase == "Pending")
         unusable = memory.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(pool)
         # Admission may add containers or requests to a Pod, so a pool first creates a single Pod to learn its real
@@ -163,7 +165,8 @@ class Refill:
 
     def _as_admitted(self, requirements: Requirements, example: PodFacts) -> Requirements:
         """Return a template's requirements with the requests of one of its Pods, if admission has changed them."""
-        node, percent = self._state.fleet.by_name(example.node_name), self._state.flags.best_of_k_max_overcommit
+        node = self._state.fleet.by_name(example.node_name)
+        percent = self._state.flags.best_of_k_max_overcommit
         asked = requirements.requests_at(percent if node is None else node.overcommit_percent(percent))
         # If the Pod differs from the template only in its CPU request, do not assume that admission changed the Pod.
         # The request depends on the CPU overcommitment setting, which may have changed since the Pod was created.
@@ -174,14 +177,17 @@ class Refill:
         return replace(requirements, nominal=example.nominal, requests=example.requests, divides_cpu=False)
 
     def _nodes_without_launcher(self, pool: SandboxPool) -> set[str]:
-        nodes, supported = self._state.fleet.nodes if pool.spec.on_claim else {}, launcher.ARCHITECTURES
+        nodes = self._state.fleet.nodes if pool.spec.on_claim else {}
+        supported = launcher.ARCHITECTURES
         return {uid for uid, node in nodes.items() if node.facts.labels.get(ARCHITECTURE_LABEL) not in supported}
 
     def _request(self, template: Template, memory: PoolMemory, node: Node, pod: PodFacts | None) -> Attempts:
-        state, slot = self._state, memory.last_slot if pod is None else slot_of(pod)
+        state = self._state
+        slot = memory.last_slot if pod is None else slot_of(pod)
         percent = node.overcommit_percent(state.flags.best_of_k_max_overcommit)
         body = template.build(state, memory, node.facts, percent) if pod is None else binding(pod, node.facts)
-        attempt_id, pod_uid = template.pool.attempt_id(slot), "" if pod is None else pod.uid
+        attempt_id = template.pool.attempt_id(slot)
+        pod_uid = "" if pod is None else pod.uid
         return Attempts(state.now_s(), OpenRequest(slot, attempt_id, node.facts.name, body, binds_pod_uid=pod_uid))
 
     def _no_node(self, template: Template, decision: NodeChoice) -> Problem:

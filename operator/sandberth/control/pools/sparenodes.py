@@ -27,7 +27,9 @@ def take_pods(
     state: State, requirements: Requirements, memory: PoolMemory, inventory: Inventory, unusable: frozenset[str]
 ) -> list[PodFacts]:
     """Remove and return a few ready Pods to replace, if the pool can afford it. It cannot use `unusable` nodes."""
-    fleet, parameters, now_s = state.fleet, state.flags.parameters, state.now_s()
+    fleet = state.fleet
+    parameters = state.flags.parameters
+    now_s = state.now_s()
     if now_s - memory.left_spare_s < _BETWEEN_BATCHES_SECONDS:
         return []
     needed = needed_nodes(fleet, requirements, parameters, now_s, inventory.missing + inventory.surge)

@@ -21,8 +21,10 @@ async def write_status(
     cached: CachedPool | None,
 ) -> float | None:
     """Write the status if it differs. Return the seconds to wait if it is too early for that."""
-    hits, misses = (cached.hits, cached.misses) if cached else (0, 0)
-    old, generation = pool.status, pool.metadata.generation
+    hits = cached.hits if cached else 0
+    misses = cached.misses if cached else 0
+    old = pool.status
+    generation = pool.metadata.generation
     reason, message = _summary(memory, inventory)
     condition = next_condition(
         next(iter(old.conditions), None),

@@ -45,7 +45,9 @@ class Backoff:
 
     def pause_until(self, retry_at_s: float, reason: PlacedReason, fingerprint: int) -> None:
         """Allow no attempt before `retry_at_s`, unless the Sandbox's spec changes."""
-        self._retry_at_s, self.reason, self._fingerprint = retry_at_s, reason, fingerprint
+        self._retry_at_s = retry_at_s
+        self.reason = reason
+        self._fingerprint = fingerprint
 
     def count_rejection(self, reason: PlacedReason, fingerprint: int, now_s: float, rng: Random) -> float:
         """Count a Pod rejection that is not specific to a node, and return the delay before the next attempt."""
@@ -63,7 +65,8 @@ class Backoff:
         if attempt <= self._lost_attempt:
             return
         self._losses = self._losses + 1 if now_s - self._lost_at_s < _LOSSES_FORGOTTEN_SECONDS else 1
-        self._lost_attempt, self._lost_at_s = attempt, now_s
+        self._lost_attempt = attempt
+        self._lost_at_s = now_s
         if self._losses > 1:
             self._replace_at_s = now_s + pause_seconds(self._losses - 1, rng)
 
@@ -127,7 +130,8 @@ class ExcludedNodes:
         self.failed_starts += pod_failed
         if node is not None:
             self._kubelet_rejections += 1
-            count, longest = self._kubelet_rejections, _LONGEST_EXCLUSION_SECONDS
+            count = self._kubelet_rejections
+            longest = _LONGEST_EXCLUSION_SECONDS
             pause = pause_seconds(count, rng, longest=longest)
             # Let the Sandbox retry this node eventually even if the Node object never changes, because a kubelet that
             # rejected a Pod can recover without such a change.
@@ -177,7 +181,9 @@ class ExcludedNodes:
 
     def forget_counts(self) -> None:
         """Reset the failure counts, because the Sandbox's Pod is running or it was suspended."""
-        self.failed_nodes, self._architectures, self._has_lacked_address = (), (), False
+        self.failed_nodes = ()
+        self._architectures = ()
+        self._has_lacked_address = False
         self.failed_starts = self._kubelet_rejections = self._failed_bindings = self.rounds = 0
 
     def refresh(self, nodes: Mapping[str, Node], now_s: float, spec: SandboxSpec) -> frozenset[str]:

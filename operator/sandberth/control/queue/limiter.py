@@ -29,7 +29,8 @@ class _Limit:
 
     def lower(self, factor: float, least: int, now_s: float) -> None:
         if now_s - self.lowered_s >= _ONE_STEP_SECONDS:
-            self.value, self.lowered_s = max(float(least), self.value * factor), now_s
+            self.value = max(float(least), self.value * factor)
+            self.lowered_s = now_s
 
     def increase(self, most: int) -> None:
         self.value = min(float(most), self.value + 1 / self.value)
@@ -45,7 +46,8 @@ class Limiter:
     """Admits between `least` and `most` pieces of work at once. Only `adjust` lowers the limit."""
 
     def __init__(self, most: int, *, least: int = 2, clock: Callable[[], float] = time.monotonic) -> None:
-        self.most, self._least = most, min(least, most)
+        self.most = most
+        self._least = min(least, most)
         self.in_flight = 0
         self._clock = clock
         self._shared = _Limit(float(most))
@@ -85,13 +87,15 @@ class Limiter:
         """Free a slot."""
         self.in_flight -= 1
         running = self._running[tenant]
-        running.count, running.progress_s = running.count - 1, self._clock()
+        running.count = running.count - 1
+        running.progress_s = self._clock()
         if not running.count:
             del self._running[tenant]
 
     def adjust(self, tenant: str, seconds: float, *, busy: bool = False, webhook_failure: str = "") -> None:
         """Adjust the limits to a request's duration. `busy` means overload or no response."""
-        now_s, own = self._clock(), self._lowered.get(tenant)
+        now_s = self._clock()
+        own = self._lowered.get(tenant)
         if not busy and not webhook_failure and seconds <= SLOW_SECONDS:
             self._shared.increase(self.most)
             if own is not None:

@@ -80,10 +80,12 @@ class QuotaQueues:
 
     def _look_ahead(self, ticket: Ticket, demand: QuotaDemand) -> tuple[_Group | None, list[_Group]]:
         """Return the group that a Sandbox must wait for, and those ahead whose rejection is too old to trust."""
-        groups, now_s = self._in_order(ticket.namespace), self._now_s()
+        groups = self._in_order(ticket.namespace)
+        now_s = self._now_s()
         position = -self._priority_of(demand.priority_class), ticket
         ahead = [group for group in groups if self._position(group) < position]
-        own, outdated = next((group for group in ahead if group.demand == demand), None), []
+        own = next((group for group in ahead if group.demand == demand), None)
+        outdated = []
         if (own is not None or ticket.uid in self._members) and not any(group.is_due for group in groups):
             outdated = [group for group in ahead if now_s - group.rejected_s > _TRUSTED_SECONDS * len(groups)]
         due = outdated or [group for group in ahead if group.is_due]
@@ -101,17 +103,21 @@ class QuotaQueues:
 
     def add_rejected(self, ticket: Ticket, demand: QuotaDemand, message: str) -> None:
         """Queue a Sandbox that the quota has rejected, and let the next group try."""
-        group, now_s = self.join(ticket, demand, message), self._now_s()
-        group.message, group.rejected_s = message, now_s
+        group = self.join(ticket, demand, message)
+        now_s = self._now_s()
+        group.message = message
+        group.rejected_s = now_s
         if group.recounted_s is not None and group.recounted_s <= now_s:
-            group.recounted_s, group.in_vain_until_s = None, now_s + _IN_VAIN_SECONDS
+            group.recounted_s = None
+            group.in_vain_until_s = now_s + _IN_VAIN_SECONDS
         group.is_due = group.recounted_s is not None
         self._retry_next(ticket.namespace)
 
     def retry_after_recount(self, namespace: str) -> None:
         """Let a namespace's groups try again after a Pod has ended, once Kubernetes had time to recount the quota."""
         for group in self._groups.get(namespace, {}).values():
-            group.is_due, group.recounted_s = True, group.recounted_s or self._now_s() + _RECOUNT_SECONDS
+            group.is_due = True
+            group.recounted_s = group.recounted_s or self._now_s() + _RECOUNT_SECONDS
         self._retry_next(namespace)
 
     def remove(self, uid: str) -> None:
@@ -119,14 +125,16 @@ class QuotaQueues:
         if uid not in self._members:
             return
         ticket, group = self._members.pop(uid)
-        index, groups = bisect_left(group.tickets, ticket), self._groups[ticket.namespace]
+        index = bisect_left(group.tickets, ticket)
+        groups = self._groups[ticket.namespace]
         del group.tickets[index]
         if not group.tickets:
             del groups[group.demand]
         if not groups:
             del self._groups[ticket.namespace]
         elif index == 0:
-            group.is_due, group.in_vain_until_s = True, -inf
+            group.is_due = True
+            group.in_vain_until_s = -inf
             for each in groups.values():
                 each.recounted_s = None
             self._retry_next(ticket.namespace)

@@ -106,7 +106,9 @@ class NodeQueue(Generic[G]):
 
     def add(self, ticket: Ticket, group: G, *, is_held_back: bool = False) -> None:
         """Queue a Sandbox that has found no node. `is_held_back` means that others ahead of it need the room."""
-        uid, namespace, since_s = ticket.uid, ticket.namespace, self.since_s(ticket.uid)
+        uid = ticket.uid
+        namespace = ticket.namespace
+        since_s = self.since_s(ticket.uid)
         was_woken = uid in self._woken
         self._woken.discard(uid)
         if uid not in self._members or self._members[uid][1] != group:
@@ -181,7 +183,8 @@ class NodeQueue(Generic[G]):
     def _drop(self, ticket: Ticket, group: G) -> None:
         self._woken.discard(ticket.uid)
         del self._members[ticket.uid]
-        namespace, lines = ticket.namespace, self._groups[group]
+        namespace = ticket.namespace
+        lines = self._groups[group]
         del lines[namespace][bisect_left(lines[namespace], ticket)]
         if not lines[namespace]:
             del lines[namespace]

@@ -56,7 +56,11 @@ from sandberth.kube.resources.objects import describe, utc
 from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
-_CREATES, _STATUSES, _STARTS, _DELETES, _CLAIMS = "creates", "statuses", "starts", "deletes", "claims"
+_CREATES = "creates"
+_STATUSES = "statuses"
+_STARTS = "starts"
+_DELETES = "deletes"
+_CLAIMS = "claims"
 # In these steps a Sandbox keeps its place in the queues. The lost Pod may be an unbound one with which it has waited.
 _WAITING_STEPS = frozenset({Step.PLACE, Step.RESEND, Step.RESUME, Step.RECORD_LOSS})
 
@@ -132,7 +136,8 @@ class SandboxController:
 
     def _lane_of(self, uid: str) -> tuple[str, str]:
         """Return the lane for a Sandbox's likely next step, and its namespace."""
-        seen, pod = self._state.stores.sandboxes.get(uid), self._state.pod_of(uid)
+        seen = self._state.stores.sandboxes.get(uid)
+        pod = self._state.pod_of(uid)
         if seen is None:
             return _DELETES, "" if pod is None else pod.namespace
         if pod is None or pod.unbound is not None:
@@ -287,7 +292,8 @@ class SandboxController:
         return min(result, await self._lifetime.clean_up(work, attempt.existing_pod))
 
     def _begin_work(self, seen: CachedSandbox) -> Work:
-        sandbox, memory = seen.parse(), self.memories.ensure(seen.uid)
+        sandbox = seen.parse()
+        memory = self.memories.ensure(seen.uid)
         stored = sandbox.status.placement and sandbox.status.placement.first_version
         memory.first_version = memory.first_version or stored or seen.resource_version
         if sandbox.status.started_at is not None:
@@ -302,7 +308,8 @@ class SandboxController:
 
     async def _resolve_pod(self, work: Work) -> PodFacts | None:
         """Return the Sandbox's Pod, or None if it has none. Delete a second Pod if two leaders each gave it one."""
-        pod, pods = self._state.pod_of(work.uid), self._state.stores.pods
+        pod = self._state.pod_of(work.uid)
+        pods = self._state.stores.pods
         # If a request to create the Sandbox's Pod is still unanswered, this cached Pod may be its result.
         if pod is not None and work.memory.attempts.open_request is not None:
             pod = await self._adopt_cached_pod(work.uid, work.memory.attempts, pod)

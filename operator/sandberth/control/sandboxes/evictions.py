@@ -78,10 +78,13 @@ class Evictions:
         return Result(min(pause, ended_s + _GIVE_UP_SECONDS - work.now_s))
 
     async def _refresh(self, namespace: str, listing: _Listing) -> None:
-        began_s, pause, listing.next_s = self._state.now_s(), 0.0, inf
+        began_s = self._state.now_s()
+        pause = 0.0
+        listing.next_s = inf
         try:
             events = await self._state.api.list_pod_events(namespace, "Evicted")
-            listing.messages, listing.began_s = {uid: each.message for uid, each in events.items()}, began_s
+            listing.messages = {uid: each.message for uid, each in events.items()}
+            listing.began_s = began_s
             self._has_warned = False
         except (ApiError, Unreachable) as error:
             if not self._has_warned:

@@ -98,7 +98,8 @@ class Lifetime:
 
     async def clean_up(self, work: Work, pod: PodFacts | None) -> Result:
         """Delete a finished Sandbox's running Pod, update observedGeneration, and delete the Sandbox after its TTL."""
-        ttl, age = work.sandbox.spec.lifetime.ttl_seconds_after_finished, work.now_s - self._start_ttl(work)
+        ttl = work.sandbox.spec.lifetime.ttl_seconds_after_finished
+        age = work.now_s - self._start_ttl(work)
         if pod is None or (pod.terminal and not pod.has_sidecar_left):
             result = DONE
         elif pod.has_sidecar_left and age < _READ_RESULT_SECONDS:

@@ -24,7 +24,9 @@ _WRONG_FORMAT_CODES = frozenset({1, 126, 255})  # What runtimes and shells exit 
 
 
 def terminal_ending(pod: PodFacts, spec: SandboxSpec, fleet: Fleet, *, failed_starts: int, is_last_try: bool) -> Ending:
-    cause, ran, node = cause_of(pod), may_have_run(pod), pod.node_name
+    cause = cause_of(pod)
+    ran = may_have_run(pod)
+    node = pod.node_name
     why = loss_message(pod) if pod.reason or cause in {Cause.LOST, Cause.NODE_RAN_SHORT} else exit_message(pod)
     if advice := _eviction_advice(pod, spec) or _oom_advice(pod, spec, fleet) or _architecture_advice(pod, spec, fleet):
         why = f"{why.rstrip('. ')}; {advice}"
@@ -33,9 +35,11 @@ def terminal_ending(pod: PodFacts, spec: SandboxSpec, fleet: Fleet, *, failed_st
     elif is_last_try and failed_starts > 1:
         what = f"{failed_starts} Pods failed before they ran; the last on {node}"
     elif is_last_try or cause in {Cause.COMPLETED, Cause.OWN_FAULT}:
-        what, why = why, ""
+        what = why
+        why = ""
     elif cause is Cause.START_FAILED and pod.start_failure:
-        what, why = f"unable to start on {node}", pod.start_failure
+        what = f"unable to start on {node}"
+        why = pod.start_failure
     elif cause in {Cause.START_FAILED, Cause.REJECTED} and not ran:
         what = f"rejected by {node}"
     else:
@@ -121,7 +125,8 @@ def _oom_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:
     """A container is also OOMKilled if its node runs out of memory faster than the kubelet can evict."""
     if pod.exit_reason != "OOMKilled":
         return ""
-    size, is_full = spec.resources, _is_nearly_full(fleet, pod.node_name)
+    size = spec.resources
+    is_full = _is_nearly_full(fleet, pod.node_name)
     if spec.pod_template and is_full and pod.requests.memory_burst_bytes:
         return "its node was nearly full, so raise the container's memory request in podTemplate, or else its limit"
     if spec.pod_template:
@@ -142,7 +147,9 @@ def _is_nearly_full(fleet: Fleet, node_name: str) -> bool:
 
 
 def _architecture_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:
-    node, began, ended = fleet.by_name(pod.node_name), moment(pod.started_at), moment(pod.finished_at)
+    node = fleet.by_name(pod.node_name)
+    began = moment(pod.started_at)
+    ended = moment(pod.finished_at)
     if node is None or spec.placement.architecture or pod.exit_code not in _WRONG_FORMAT_CODES:
         return ""
     if cause_of(pod) is not Cause.OWN_FAULT or (began and ended and (ended - began).total_seconds() > 1):

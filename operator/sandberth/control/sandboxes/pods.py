@@ -57,12 +57,15 @@ class Pods:
         return await self._record_end(work, revealed)
 
     async def _record_end(self, work: Work, pod: PodFacts) -> Result:
-        excluded, cause, fleet = work.memory.excluded, cause_of(pod), self._state.fleet
+        excluded = work.memory.excluded
+        cause = cause_of(pod)
+        fleet = self._state.fleet
         is_last_try = cause is Cause.NODE_RAN_SHORT and work.evictions + 1 >= MAX_EVICTIONS
         if cause is Cause.START_FAILED and pod.start_failure:
             is_last_try = not await self._failed_starts.count_and_look_elsewhere(work, pod)
         elif cause in {Cause.START_FAILED, Cause.REJECTED}:
-            failed, node = cause is Cause.START_FAILED, fleet.by_name(pod.node_name)
+            failed = cause is Cause.START_FAILED
+            node = fleet.by_name(pod.node_name)
             excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=failed)
             is_last_try = failed and excluded.failed_starts >= MAX_FAILED_STARTS
         ending = terminal_ending(
@@ -80,7 +83,8 @@ class Pods:
         return min(outcome, await self._update_status(work, pod))
 
     async def _update_status(self, work: Work, pod: PodFacts) -> Result:
-        memory, node_is_gone = work.memory, await self._reader.confirm_node_gone(pod)
+        memory = work.memory
+        node_is_gone = await self._reader.confirm_node_gone(pod)
         memory.pod.taken_by = f"node {pod.node_name} is gone" if node_is_gone else pod.disruption
         if node_is_gone:
             # A Pod whose Node was deleted is lost, even if its status still says Running.
@@ -109,7 +113,9 @@ class Pods:
         return result
 
     def _count_start(self, work: Work, pod: PodFacts) -> None:
-        memory, metrics, now_s = work.memory, self._state.metrics, self._state.now_s()
+        memory = work.memory
+        metrics = self._state.metrics
+        now_s = self._state.now_s()
         memory.backoff.forget_rejections()
         memory.excluded.forget_counts()
         if memory.attempts.pod_age.pod_uid == pod.uid:
@@ -128,7 +134,8 @@ class Pods:
 
     async def _follow_pinned(self, work: Work, pod: PodFacts) -> Result:
         """Give up the node that an unbound Pod is pinned to, if kube-scheduler refuses it or takes too long."""
-        timer, limit = work.memory.pod.unschedulable, self._state.settings.unschedulable_after_seconds
+        timer = work.memory.pod.unschedulable
+        limit = self._state.settings.unschedulable_after_seconds
         if pod.deleting:
             return await self._update_unbound_status(work, pod)
         if await self._reader.confirm_node_gone(pod):
@@ -158,7 +165,8 @@ class Pods:
 
     async def _update_unbound_status(self, work: Work, pod: PodFacts) -> Result:
         """Report that a Pod is unschedulable only after a delay, because kube-scheduler often binds it soon after."""
-        timer, ready = work.memory.pod.unschedulable, work.status.condition(SandboxCondition.READY)
+        timer = work.memory.pod.unschedulable
+        ready = work.status.condition(SandboxCondition.READY)
         if pod.unschedulable is None or timer.pod_uid is None:
             hidden_seconds = inf
         elif ready is not None and ready.message.startswith(statuses.SCHEDULER_SAYS):
@@ -172,7 +180,8 @@ class Pods:
 
     async def _report_no_node(self, work: Work, pod: PodFacts) -> Result:
         """Write to the status why a Pod has no node yet. The write is delayed in case the Pod is bound quickly."""
-        attempts, scheduler = work.memory.attempts, self._state.settings.scheduler_name
+        attempts = work.memory.attempts
+        scheduler = self._state.settings.scheduler_name
         attempts.pod_age.stop()  # The start deadline begins only when the Pod is bound to a node.
         if scheduler and (seconds_left := attempts.first_seen_s + _REPORT_UNBOUND_AFTER_SECONDS - work.now_s) > 0:
             return Result(seconds_left)

@@ -43,7 +43,8 @@ class Reader:
 
         For about a second after a CRD upgrade, an open watch still drops the fields that the old CRD did not know.
         """
-        state, namespace = self._state, work.seen.namespace
+        state = self._state
+        namespace = work.seen.namespace
         if lost_fields(work.sandbox):
             current = await state.api.get(sandbox_path(namespace, work.seen.name))
             if current is not None and (complete := cached_sandbox(current)).content != work.seen.content:

@@ -57,7 +57,8 @@ class FailedStarts:
 
     async def count_and_look_elsewhere(self, work: Work, pod: PodFacts) -> bool:
         """Count a Pod's failed start once, and return whether the Sandbox has a try and a node left."""
-        excluded, node = work.memory.excluded, self._state.fleet.by_name(pod.node_name)
+        excluded = work.memory.excluded
+        node = self._state.fleet.by_name(pod.node_name)
         excluded.count_failed_start(pod.uid, node, work.now_s, lacks_address=pod.lacks_network)
         if node is not None and NO_PLATFORM.search(pod.start_failure):
             excluded.avoid_architecture_of(node, work.sandbox.spec)
@@ -65,8 +66,10 @@ class FailedStarts:
 
     async def has_another_node(self, work: Work, pod: PodFacts, *, with_room: bool) -> bool:
         """Return whether an untried node could take the Sandbox: now, or else after others have ended."""
-        state, tried = self._state, work.memory.excluded
-        requirements, parameters = (await Validator(state).validate(work.sandbox)).requirements, state.flags.parameters
+        state = self._state
+        tried = work.memory.excluded
+        requirements = (await Validator(state).validate(work.sandbox)).requirements
+        parameters = state.flags.parameters
         if requirements is None:
             return False
         excluded = failing_nodes(state, work.sandbox.namespace).union(

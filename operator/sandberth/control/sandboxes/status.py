@@ -124,7 +124,8 @@ def suspended_status(status: SandboxStatus, pod: PodFacts | None, *, attempt: in
 
 def terminating_status(status: SandboxStatus, stamp: Stamp) -> SandboxStatus:
     status = status.model_copy(update={"phase": Phase.TERMINATING})
-    reason, message = ReadyReason.POD_LOST, "the Sandbox is being deleted, and its Pod with it"
+    reason = ReadyReason.POD_LOST
+    message = "the Sandbox is being deleted, and its Pod with it"
     return with_condition(status, SandboxCondition.READY, False, reason, message, stamp=stamp)
 
 
@@ -143,7 +144,8 @@ def pod_status(
     phase = Phase.RUNNING if pod.phase in {"Running", "Unknown"} else Phase.STARTING
     if pod.deleting:
         phase = Phase.TERMINATING
-    placement, old_node = _placement_of(status, pod, attempt, record), status.node_name
+    placement = _placement_of(status, pod, attempt, record)
+    old_node = status.node_name
     started_at = moment(pod.started_at) if phase is not Phase.STARTING and pod.ran else None
     if pod.main_ran and pod.started_at is None:
         started_at = stamp.now  # After a reboot the Pod no longer shows its start, and later leaders must know of it.

@@ -99,7 +99,10 @@ class StatusWriter:
     async def write_finished(self, work: Work, finish: Finish, pod: PodFacts | None) -> Result:
         """Write a Sandbox's final status. Its Pod may be deleted only after this write."""
         number = 0 if pod is None else work.number_of(pod)
-        record, placed = (None, "") if pod is None or not pod.node_name else work.record_of(pod)
+        record = None
+        placed = ""
+        if pod is not None and pod.node_name:
+            record, placed = work.record_of(pod)
         status = work.status
         # The final status also sets the Placed condition, because a short program may end before that was written.
         if placed:
@@ -120,7 +123,8 @@ class StatusWriter:
             # The cache lacks this Sandbox's status, so writing a status based on the cache would erase the stored one.
             return DONE
         document = msgspec.json.decode(seen.content)
-        generation, status = document["metadata"].get("generation", 0), document["status"]
+        generation = document["metadata"].get("generation", 0)
+        status = document["status"]
         status = status if isinstance(status, dict) else {}
         message = statuses.shortened(f"the Sandbox cannot be read: {why}")
         conditions = _readable_conditions(status.get("conditions"))

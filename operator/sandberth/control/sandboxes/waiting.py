@@ -95,7 +95,9 @@ class Waits:
 
     def without_node(self) -> list[Demand]:
         """Return what the Sandboxes that wait for a node need, in the order in which they get room."""
-        demands, kept, kept_for_earlier = [], self._kept.nodes(), frozenset[str]()
+        demands = []
+        kept = self._kept.nodes()
+        kept_for_earlier = frozenset[str]()
         for ticket, group in self.for_node.firsts():
             demands.append(Demand(group.requirements, self.for_node.size_of(group), group.excluded | kept_for_earlier))
             if ticket.uid in kept:
@@ -112,7 +114,8 @@ class Waits:
 
     def keep_for_another(self, ticket: Ticket, requirements: Requirements, node: Node) -> bool:
         """Keep a node from a Sandbox if one ahead of it needs the room. Return whether so."""
-        parameters, now_s = self._state.flags.parameters, self._state.now_s()
+        parameters = self._state.flags.parameters
+        now_s = self._state.now_s()
         firsts = self.for_node.firsts_for(node.facts.labels.items(), self._kept.sandboxes())
         waiters = [self._waiter(*first) for first in firsts]
         asker = self._waiter(ticket, Group(requirements, frozenset()))
@@ -123,7 +126,8 @@ class Waits:
         return is_kept
 
     def _waiter(self, ticket: Ticket, group: Group) -> Waiter:
-        position, since_s = self.for_node.position(ticket, group), self.for_node.since_s(ticket.uid)
+        position = self.for_node.position(ticket, group)
+        since_s = self.for_node.since_s(ticket.uid)
         return Waiter(ticket.uid, group.requirements, group.excluded, position, since_s)
 
     def over_quota(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:

@@ -66,12 +66,16 @@ class Work:
 
     def record_of(self, pod: PodFacts) -> tuple[Decision | None, str]:
         """Return a Pod's placement decision and the message for the condition Placed, which is "" if unchanged."""
-        record, decision, message = self.memory.attempts.record, None, ""
+        record = self.memory.attempts.record
+        decision = None
+        message = ""
         if record is not None and record.number == self.number_of(pod):
-            decision, message = record.decision(), record.message
+            decision = record.decision()
+            message = record.message
             # Drop the operator's placement decision if kube-scheduler bound the Pod to a different node.
             if decision.node != pod.node_name:
-                decision, message = None, ""
+                decision = None
+                message = ""
         if self.status.node_name == pod.node_name:
             return decision, message
         notes = [f"warning: {text}" for text in self.memory.attempts.warnings]

@@ -56,7 +56,8 @@ async def dry_run(
             state.admission.learn_from_rejection(sandbox.namespace, error.message)
             if not needs_non_root(sandbox, run_as, error):
                 return DryRun(None, None if error.already_exists else error, is_non_root)
-            run_as, is_non_root = RunAs.NON_ROOT, True
+            run_as = RunAs.NON_ROOT
+            is_non_root = True
         else:
             admitted = convert_pod(stored)
             if asked is not None:
@@ -74,7 +75,9 @@ def is_admitted(state: State, hit: Hit) -> bool:
 
 async def check_admission(state: State, hit: Hit, sandbox: Sandbox, requirements: Requirements) -> str:
     """Return why a warm Pod would not be admitted now, or "". Discard the pool's Pods that can never be used again."""
-    cached, asked_s, node = hit.cached, state.now_s(), hit.node
+    cached = hit.cached
+    asked_s = state.now_s()
+    node = hit.node
     percent = node.overcommit_percent(state.flags.best_of_k_max_overcommit)
 
     def build(run_as: RunAs) -> dict[str, Any]:

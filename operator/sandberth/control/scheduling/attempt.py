@@ -62,7 +62,8 @@ class PodTimer:
     def start(self, pod_uid: str, now_s: float) -> float:
         """Start timing this Pod, unless it is already being timed. Return the start time."""
         if self.pod_uid != pod_uid:
-            self.pod_uid, self.began_s = pod_uid, now_s
+            self.pod_uid = pod_uid
+            self.began_s = now_s
         return self.began_s
 
     def stop(self) -> None:
@@ -90,4 +91,5 @@ class Attempts:
 
     def forget_record(self) -> None:
         """Drop the placement decision and the API server's warnings, once the Sandbox's status contains them."""
-        self.record, self.warnings = None, ()
+        self.record = None
+        self.warnings = ()

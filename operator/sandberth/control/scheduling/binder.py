@@ -77,7 +77,9 @@ class Binder:
 
     async def _bind(self, attempts: Attempts, request: OpenRequest) -> PodFacts | None:
         """The response to a binding does not contain the Pod, so a read follows whatever it says."""
-        state, metadata, rejection = self._state, request.body["metadata"], None
+        state = self._state
+        metadata = request.body["metadata"]
+        rejection = None
         try:
             try:
                 await state.api.bind_pod(request.body)
@@ -151,7 +153,8 @@ class Binder:
         return self._record_pod(attempts, request, pod)
 
     def _record_pod(self, attempts: Attempts, request: OpenRequest, pod: PodFacts) -> PodFacts | None:
-        pods, ledger = self._state.stores.pods, self._state.ledger
+        pods = self._state.stores.pods
+        ledger = self._state.ledger
         attempts.open_request = None
         attempts.concurrent_creates = self._state.api.creates.in_flight
         attempts.count(request.number)

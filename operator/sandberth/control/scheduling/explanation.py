@@ -99,7 +99,8 @@ def no_node_message(decision: NodeChoice, node_count: int, requirements: Require
         message += "; free room is kept for a Sandbox that is ahead of this one"
     if Rejection.MEMORY_CEILING in decision.rejected:
         message += "; the memory in use must fall below best-of-k-memory-ceiling, because Sandboxes may grow further"
-    constraints, requests = requirements.constraints, requirements.requests
+    constraints = requirements.constraints
+    requests = requirements.requests
     needs = {
         Rejection.OPERATING_SYSTEM: [f"the operating system {constraints.operating_system}"],
         Rejection.EXTENDED: [f"{amount} free {name}" for name, amount in requests.extended],

@@ -30,7 +30,8 @@ class Priorities:
         self._values: dict[str, int] = {}
         self._default = 0
         self._never_preempting: set[str] = set()
-        self._lowest_running, self._lowest_running_s = 0, -inf
+        self._lowest_running = 0
+        self._lowest_running_s = -inf
         self._read_s = -inf
 
     def value(self, name: str) -> int:

@@ -66,7 +66,8 @@ def quota_victims(messages: Iterable[str], pods: Sequence[PodFacts]) -> list[Pod
     """Choose warm Pods to delete so that the Sandboxes with these quota errors fit. Skip those that never would."""
     usages = [_usage(pod) for pod in pods]
     available = sum(usages, Counter[str]())
-    requested, needed = Counter[str](), Counter[str]()
+    requested = Counter[str]()
+    needed = Counter[str]()
     for message in messages:
         wanted, free = _parse(message)
         excess = Counter({name: requested[name] + amount - free[name] for name, amount in wanted.items()})
@@ -103,7 +104,8 @@ def _amounts(text: str) -> Counter[str]:
 
 
 def _usage(pod: PodFacts) -> Counter[str]:
-    requests, limits = pod.requests, pod.warm.limits if pod.warm else pod.requests
+    requests = pod.requests
+    limits = pod.warm.limits if pod.warm else pod.requests
     usage = Counter({"pods": 1, **dict(requests.extended)})
     for prefix, amounts in (("", requests), ("limits.", limits)):
         usage[f"{prefix}cpu"] = amounts.cpu_millicores

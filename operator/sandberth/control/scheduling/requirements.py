@@ -51,7 +51,8 @@ class Validator:
         if problems:
             return Verdict(None, "; ".join(problems))
         try:
-            runtime_class, claims = await self._runtime_class(sandbox), claims_of(sandbox.spec)
+            runtime_class = await self._runtime_class(sandbox)
+            claims = claims_of(sandbox.spec)
             volumes = await self.volumes(sandbox.namespace, claims)
             requirements = requirements_of(sandbox.spec, runtime_class, volumes, namespace=sandbox.namespace)
         except PodSpecError as error:
@@ -119,7 +120,8 @@ def requirements_of(
     except PodSpecError as error:
         raise PodSpecError(f"podTemplate.spec: {error}") from error
     _reject_negative(requests)
-    cpu, size = spec.resources.cpu, spec.resources.memory
+    cpu = spec.resources.cpu
+    size = spec.resources.memory
     overhead = runtime_class.pod_overhead if runtime_class is not None else {}
     return Requirements(
         nominal=Resources(

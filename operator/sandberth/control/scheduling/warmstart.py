@@ -96,7 +96,8 @@ def _closest_shape(state: State, sandbox: Sandbox, cached: CachedPool) -> Shape 
     """Return a Sandbox's shape. One that only idles accepts the idle command of any release, as the pool has it."""
     if sandbox.spec.command not in IDLE_COMMANDS or cached.pool.spec.on_claim:
         return _shape(state, sandbox, cached)
-    in_template, shapes = cached.pool.spec.template.spec.command, []
+    in_template = cached.pool.spec.template.spec.command
+    shapes = []
     # The command that keeps a Sandbox idle differs between releases, so look for a ready warm Pod with each version.
     # Begin with the one in the pool's template, because only the pool's older warm Pods can have another.
     for command in sorted(IDLE_COMMANDS, key=lambda command: command != in_template):
@@ -110,7 +111,8 @@ def _closest_shape(state: State, sandbox: Sandbox, cached: CachedPool) -> Shape 
 def _find_in(
     state: State, cached: CachedPool, sandbox: Sandbox, requirements: Requirements, excluded: frozenset[str]
 ) -> Hit | Miss:
-    shape, template = _closest_shape(state, sandbox, cached), template_shape(state, cached)
+    shape = _closest_shape(state, sandbox, cached)
+    template = template_shape(state, cached)
     if shape is None or template is None:
         return Miss(cached, MissReason.UNSUPPORTED, "the pod template is invalid", distance=1000)
     ready = state.warm.ready(cached.pool, shape.digest)
@@ -120,7 +122,9 @@ def _find_in(
         return Miss(cached, MissReason.DIFFERENT, detail, distance=1 + len(fields) + 10 * ("spec.image" in fields))
     if (unsupported := _unsupported(state, sandbox, cached)) is not None:
         return Miss(cached, MissReason.UNSUPPORTED, unsupported, distance=1)
-    preferred, parameters, now_s = requirements.preferred_node, state.flags.parameters, state.now_s()
+    preferred = requirements.preferred_node
+    parameters = state.flags.parameters
+    now_s = state.now_s()
     offer = Offer(
         ready if preferred is None else ready.keys() & {preferred},
         lambda node: node.facts.uid not in excluded and admits_claim(node, requirements, parameters, now_s),

@@ -48,10 +48,8 @@ class Extender:
         EventHandlers(state).connect()
         self._scoring = scoring
         self._scorer = Scorer(state, scoring)
-        self._flags, configmaps = (
-            FlagSource(state, self._scorer.handle_flags_change),
-            Store[dict[str, Any]](mapping_key),
-        )
+        self._flags = FlagSource(state, self._scorer.handle_flags_change)
+        configmaps = Store[dict[str, Any]](mapping_key)
         configmaps.subscribe(lambda _, new: self._flags.observe(new))
         by_name = {"fieldSelector": f"metadata.name={names.FLAGS_CONFIGMAP}"}
         self._informers: list[Informer[Any]] = [

@@ -74,7 +74,8 @@ class Scorer:
             preferred = most_preferred(request.spec, request.node_names, self._state.fleet)
         except (SandberthError, ValueError, TypeError, RecursionError) as error:
             raise InvalidRequestError(f"Pod cannot be read: {error!s:.300}") from error
-        state, parameters = self._state, self.parameters
+        state = self._state
+        parameters = self.parameters
         requirements = Requirements(
             pod.nominal, pod.requests, constraints=constraints, images=pod.images, namespace=pod.namespace
         )
@@ -108,7 +109,8 @@ class Scorer:
 
         Nobody moves a plain Pod. So the next of its workload must go elsewhere, or no start could confirm the failure.
         """
-        fleet, names = self._state.fleet, dict.fromkeys(offered)
+        fleet = self._state.fleet
+        names = dict.fromkeys(offered)
         closed = [health for health in fleet.starts.failing() if health.is_closed_to(pod.namespace)]
         for health in (*closed, *fleet.starts.failed_on(pod.workload, self._state.now_s())):
             if (node := fleet.nodes.get(health.node_uid)) is not None:

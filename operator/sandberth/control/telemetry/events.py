@@ -107,7 +107,8 @@ class Events:
 
     def allows(self, about: About, reason: str, now_s: float) -> bool:
         """Return whether the rate limit allows this Event, for callers that can try again later."""
-        key, allowance = _key(about, reason), self._allowances.get(reason)
+        key = _key(about, reason)
+        allowance = self._allowances.get(reason)
         return key in self._sent or key in self._pending or allowance is None or allowance.left_at(now_s) >= 1
 
     def record(
@@ -136,7 +137,8 @@ class Events:
                 self._pending[key] = event
             return
         allowance = self._allowances.setdefault(reason, _Allowance(burst, now_s, float(burst)))
-        allowance.left, allowance.at_s = allowance.left_at(now_s), now_s
+        allowance.left = allowance.left_at(now_s)
+        allowance.at_s = now_s
         if allowance.left < 1:
             allowance.left_out += 1
             metrics.events.labels(reason, "left-out").inc()
@@ -159,7 +161,8 @@ class Events:
             if now_s - event.since_s > _PENDING_SECONDS:
                 # Drop an old Event that this replica queued while on standby, because the leader has already sent it.
                 continue
-            is_new, event.sent_s = event.sent_s is None, now_s
+            is_new = event.sent_s is None
+            event.sent_s = now_s
             # Mark the Event as sent first. If it recurs during the request, that raises its count and queues no
             # duplicate.
             self._sent[key] = event

@@ -29,13 +29,15 @@ class RepeatFilter(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         if getattr(record, "every_one", False):
             return True
-        kind, now = (record.name, str(record.msg)), self._clock()
+        kind = (record.name, str(record.msg))
+        now = self._clock()
         began, lines = self._kinds.get(kind, (now, 0))
         if now - began >= _WINDOW_SECONDS:
             if lines > _LINES:
                 record.msg = f"{record.getMessage()} ({lines - _LINES} more like this were left out before)"
                 record.args = ()
-            began, lines = now, 0
+            began = now
+            lines = 0
         if kind not in self._kinds and len(self._kinds) >= _KINDS:
             self._kinds.clear()
         self._kinds[kind] = (began, lines + 1)

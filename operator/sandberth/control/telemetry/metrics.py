@@ -33,7 +33,9 @@ _REQUEST_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 _START_BUCKETS = (0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300)
 _LIFETIME_BUCKETS = (1, 10, 60, 300, 900, 3600, 4 * 3600, 12 * 3600, 24 * 3600, 7 * 24 * 3600)
 UNANSWERED = "none"  # Metrics use this as the status code of a request that got no response.
-PLACED, FALLBACK, NO_NODE = "placed", "second-choice", "none"
+PLACED = "placed"
+FALLBACK = "second-choice"
+NO_NODE = "none"
 DELETED = "Deleted"  # The value of the lifetime metric's `end` label for a Sandbox that was deleted while running.
 ENDED_ATTEMPTS = (PlacedReason.POD_LOST, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE)
 RETRIED = ("create", "sandbox", "nodecapacity")
@@ -48,7 +50,8 @@ class Metrics:
 
     def __init__(self) -> None:
         registry = self.registry = CollectorRegistry()
-        counter, histogram = self._add_counter, self._add_histogram
+        counter = self._add_counter
+        histogram = self._add_histogram
         ProcessCollector(registry=registry)
         build = Info("sandberth_build", "Version of Sandberth and of Python; always 1.", registry=registry)
         build.info({"version": __version__, "python": platform.python_version()})

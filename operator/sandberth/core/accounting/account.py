@@ -297,7 +297,8 @@ class Account:
         return Resources(self.accounted_cpu(mode, now_s), memory)
 
     def accounted_cpu(self, mode: AccountingMode, now_s: float) -> int:
-        last, sums = self.last_report, self.optimistic
+        last = self.last_report
+        sums = self.optimistic
         if mode is AccountingMode.RECONCILED or last.report is None or now_s > last.counts_until_s:
             return self.held_cpu + self.reported_only_cpu
         return corrected_sum(mode, last.report.allocated.cpu_millicores, sums.in_progress_cpu, sums.delta_cpu)
@@ -370,7 +371,8 @@ class Account:
         if allocation.counts_optimistically:
             self.optimistic_add(nominal - allocation.nominal)
         self._count(allocation, -1)
-        allocation.nominal, allocation.requests = nominal, requests
+        allocation.nominal = nominal
+        allocation.requests = requests
         self._count(allocation, 1)
         self.changes += 1
 

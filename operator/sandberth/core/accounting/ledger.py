@@ -289,7 +289,8 @@ class Ledger:
                 tombstone.absent += 1
                 if tombstone.absent >= ABSENCES_THAT_END_A_TOMBSTONE:
                     del account.tombstones[attempt_id]
-        account.last_report.listed, account.last_report.listed_alone = report.sandboxes, alone
+        account.last_report.listed = report.sandboxes
+        account.last_report.listed_alone = alone
         account.set_reported_only(reported_only)
 
     def _account_of(self, allocation: Allocation) -> Account | None:
@@ -314,7 +315,8 @@ class Ledger:
         if allocation is None and attempt_id is not None:
             allocation = self._attempts.get(attempt_id)
             if allocation is not None and allocation.pod_uid is not None:
-                allocation, attempt_id = None, None
+                allocation = None
+                attempt_id = None
         if allocation is None:
             state = AllocationState.OBSERVED if from_cache else AllocationState.RESERVED
             key = attempt_id or pod.pod_uid
@@ -338,7 +340,8 @@ class Ledger:
         if account is not None:
             account.resize(allocation, pod.nominal, pod.requests)
         else:
-            allocation.nominal, allocation.requests = pod.nominal, pod.requests
+            allocation.nominal = pod.nominal
+            allocation.requests = pod.requests
 
     def _move(self, allocation: Allocation, node_name: str) -> None:
         """Move an allocation to another node, and correct the optimistic accounting of both nodes."""

@@ -87,7 +87,8 @@ class Requirement:
     def _compares(self, value: str | None) -> bool:
         if value is None or len(self.values) != 1:
             return False
-        actual, bound = _whole_number(value), _whole_number(self.values[0])
+        actual = _whole_number(value)
+        bound = _whole_number(self.values[0])
         if actual is None or bound is None:
             return False
         return actual > bound if self.operator == "Gt" else actual < bound

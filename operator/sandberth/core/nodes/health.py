@@ -83,12 +83,16 @@ class Health:
         """Close the node, or update the evidence if it is failing already."""
         if not self.is_failing:
             self._pause(FIRST_PAUSE_SECONDS, now_s)
-        self.is_failing, self.namespaces, self.cause = True, frozenset(namespaces), cause
+        self.is_failing = True
+        self.namespaces = frozenset(namespaces)
+        self.cause = cause
         self._forgotten_at_s = now_s + FORGOTTEN_SECONDS
 
     def clear(self) -> None:
         """Drop the evidence."""
-        self.is_failing, self.namespaces, self.cause = False, frozenset(), ""
+        self.is_failing = False
+        self.namespaces = frozenset()
+        self.cause = ""
         self._failed_pods.clear()
 
     def review(self, now_s: float) -> bool:
@@ -102,7 +106,9 @@ class Health:
         return False
 
     def _pause(self, seconds: float, now_s: float) -> None:
-        self._is_try_due, self._pause_seconds, self._try_at_s = False, seconds, now_s + seconds
+        self._is_try_due = False
+        self._pause_seconds = seconds
+        self._try_at_s = now_s + seconds
 
 
 class _Failure(NamedTuple):
@@ -176,7 +182,8 @@ class StartHistory:
     def review(self, now_s: float) -> set[str]:
         """Let time pass. Return the UIDs of the nodes whose health has changed since the last call."""
         changed = self._changed | {health.node_uid for health in self._suspects if health.review(now_s)}
-        self._suspects, self._changed = {health for health in self._suspects if health.namespaces}, set()
+        self._suspects = {health for health in self._suspects if health.namespaces}
+        self._changed = set()
         return changed
 
     def _confirm(self, health: Health, failure: _Failure, now_s: float) -> None:

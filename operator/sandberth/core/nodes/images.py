@@ -48,9 +48,11 @@ def full_name(image: str) -> str:
     name, _, digest = image.partition("@")
     registry, slash, path = name.partition("/")
     if not (slash and ("." in registry or ":" in registry or registry == "localhost")):
-        registry, path = _DEFAULT_REGISTRY, name
+        registry = _DEFAULT_REGISTRY
+        path = name
     if registry in {_DEFAULT_REGISTRY, f"index.{_DEFAULT_REGISTRY}"}:
-        registry, path = _DEFAULT_REGISTRY, path if "/" in path else f"library/{path}"
+        registry = _DEFAULT_REGISTRY
+        path = path if "/" in path else f"library/{path}"
     repository, _, tag = path.partition(":")
     full = f"{registry}/{repository}@{digest}" if digest else f"{registry}/{repository}:{tag or 'latest'}"
     return image if full == image else full

@@ -44,7 +44,8 @@ def choose(request: Request) -> NodeChoice:
 
 def reserve(request: Request, attempt_id: str, node: Node) -> Presence:
     """4. Reserve, so that the next decision counts this Sandbox. Return whether the node had its images."""
-    ledger, requirements = request.fleet.ledger, request.requirements
+    ledger = request.fleet.ledger
+    requirements = request.requirements
     requests = requirements.requests_at(node.overcommit_percent(request.parameters.overcommit_percent))
     ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests, requirements.namespace)
     if requirements.warm:
@@ -62,7 +63,8 @@ def expect_pod(request: Request, node: Node) -> Presence:
 
 def rank_all(request: Request) -> tuple[tuple[ScoredNode, ...], dict[Rejection, list[Node]]]:
     """Return all eligible nodes in the order in which `choose` prefers them, and the others by their rejection."""
-    candidates, by_reason = Candidates(request), dict[Rejection | None, list[Node]]()
+    candidates = Candidates(request)
+    by_reason = dict[Rejection | None, list[Node]]()
     for node in request.fleet.nodes.values():
         by_reason.setdefault(request.rejection(node), []).append(node)
     scored = best_first(by_reason.get(None, ()), request)
@@ -77,10 +79,12 @@ def _rank(node: Node, candidates: Candidates, request: Request) -> tuple[int, in
 
 def _sample(candidates: Candidates, request: Request) -> list[Node]:
     """Return the first K nodes of the best rank that is found."""
-    k, by_rank = request.parameters.sample_size, dict[tuple[int, int], list[Node]]()
+    k = request.parameters.sample_size
+    by_rank = dict[tuple[int, int], list[Node]]()
     for group in candidates.groups():
         for node in islice(group, k and max(k, MOST_SEARCHED)):
-            tier, spare_rank = rank = _rank(node, candidates, request)
+            rank = _rank(node, candidates, request)
+            tier, spare_rank = rank
             by_rank.setdefault(rank, []).append(node)
             if tier == BEST_TIER and (spare_rank or len(by_rank[rank]) == k):
                 break
@@ -97,7 +101,8 @@ def _sample(candidates: Candidates, request: Request) -> list[Node]:
 def _record(
     scored: list[ScoredNode], by_image: ImageChoice | None, candidates: Candidates, request: Request
 ) -> NodeChoice:
-    node, has_wish = scored[0].node if scored else None, request.requirements.preferred_node and not request.offer
+    node = scored[0].node if scored else None
+    has_wish = request.requirements.preferred_node and not request.offer
     return NodeChoice(
         chosen=scored[0] if scored else None,
         candidates=tuple(scored[:MAX_CANDIDATES]),

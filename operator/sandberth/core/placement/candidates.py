@@ -22,7 +22,9 @@ class Candidates:
 
     def groups(self) -> Iterator[Iterable[Node]]:
         """Yield the needed nodes in random order, and then the spare ones, oldest first."""
-        request, needed, parameters = self._request, self.needed, self._request.parameters
+        request = self._request
+        needed = self.needed
+        parameters = self._request.parameters
         if self.preferred is not None and self.has_preferred:
             yield [self.preferred]
         elif request.offer is not None:

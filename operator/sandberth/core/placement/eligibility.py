@@ -82,7 +82,8 @@ def can_ever_fit(node: Node, requirements: Requirements, excluded: frozenset[str
 
 def admits_claim(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
     """Return whether a Sandbox may take a warm Pod on a node, whose limits may have been lowered since the Pod came."""
-    account, most = node.account, node.settings.max_sandboxes
+    account = node.account
+    most = node.settings.max_sandboxes
     cpu = account.held_cpu - account.score.warm_cpu + requirements.nominal.cpu_millicores
     return (
         admits(node, requirements)

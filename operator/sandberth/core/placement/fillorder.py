@@ -64,7 +64,8 @@ class FillOrder(Generic[N]):
 
     def needed(self, size: Load, count: int) -> int:
         """Return how many nodes, from the first, the load needs with `count` more Sandboxes of this size."""
-        units, sums = max(map(truediv, self._load.plus(size, count), self._unit)) - _ROUNDING, self._room_sums
+        units = max(map(truediv, self._load.plus(size, count), self._unit)) - _ROUNDING
+        sums = self._room_sums
         while sums[-1] < units and len(sums) <= len(self.nodes):
             sums.append(next(self._later_sums))
         return min(bisect_left(sums, units), len(self.nodes))

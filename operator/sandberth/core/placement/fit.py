@@ -68,8 +68,10 @@ def divided_cpu(nominal_millicores: int, overcommit_percent: int) -> int:
 
 def shortage(node: Node, requirements: Requirements, overcommit_percent: int) -> Rejection | None:
     """Return which resource a node lacks for a Sandbox, or None if the Sandbox fits."""
-    account, allocatable = node.account, node.facts.allocatable
-    nominal, requests = requirements.nominal, requirements.requests
+    account = node.account
+    allocatable = node.facts.allocatable
+    nominal = requirements.nominal
+    requests = requirements.requests
     if (account.held_cpu + nominal.cpu_millicores) * 100 > overcommit_percent * allocatable.cpu_millicores:
         return Rejection.OVERCOMMIT
     if account.requested.cpu + requirements.cpu_request_at(overcommit_percent) > allocatable.cpu_millicores:
@@ -83,7 +85,8 @@ def shortage(node: Node, requirements: Requirements, overcommit_percent: int) ->
 
 
 def _rarer_shortage(node: Node, requests: Requests) -> Rejection | None:
-    account, allocatable = node.account, node.facts.allocatable
+    account = node.account
+    allocatable = node.facts.allocatable
     if (
         requests.ephemeral_storage_bytes
         and account.requested.ephemeral_storage + requests.ephemeral_storage_bytes > allocatable.ephemeral_storage_bytes

@@ -77,13 +77,16 @@ class KeptRoom:
         by_uid = {waiter.uid: waiter for waiter in waiters}
         self._by_uid = {uid: keeping for uid, keeping in self._by_uid.items() if uid in by_uid}
         for uid, node_uid in self.nodes().items():
-            keeping, node = self._by_uid[uid], self._fleet.nodes.get(node_uid)
+            keeping = self._by_uid[uid]
+            node = self._fleet.nodes.get(node_uid)
             if node is None or not _can_ever_fit(node, by_uid[uid], parameters):
                 keeping.node_uid = None
             elif (left := keeping.awaited.intersection(node.account.allocations)) != keeping.awaited:
-                keeping.awaited, keeping.release_at_s = left, now_s + keeping.patience_seconds
+                keeping.awaited = left
+                keeping.release_at_s = now_s + keeping.patience_seconds
             elif now_s >= keeping.release_at_s:
-                keeping.node_uid, keeping.stalled[node_uid] = None, left
+                keeping.node_uid = None
+                keeping.stalled[node_uid] = left
                 keeping.patience_seconds *= 2
 
     def keep_from(
@@ -109,7 +112,8 @@ class KeptRoom:
         return False
 
     def _may_keep(self, waiter: Waiter, node: Node) -> bool:
-        keeping, uid = self._by_uid.get(waiter.uid) or _Keeping(), node.facts.uid
+        keeping = self._by_uid.get(waiter.uid) or _Keeping()
+        uid = node.facts.uid
         if keeping.node_uid is not None:
             return keeping.node_uid == uid
         if uid in keeping.stalled and keeping.stalled[uid] <= node.account.allocations.keys():
@@ -119,7 +123,8 @@ class KeptRoom:
     def _keep(self, waiter: Waiter, node: Node, now_s: float) -> None:
         keeping = self._by_uid.setdefault(waiter.uid, _Keeping())
         if keeping.node_uid is None:
-            keeping.node_uid, keeping.awaited = node.facts.uid, frozenset(node.account.allocations)
+            keeping.node_uid = node.facts.uid
+            keeping.awaited = frozenset(node.account.allocations)
             keeping.release_at_s = now_s + keeping.patience_seconds
 
 

@@ -41,12 +41,10 @@ def prefer_image(
     scored: list[ScoredNode], candidates: Candidates, request: Request
 ) -> tuple[list[ScoredNode], ImageChoice | None]:
     """Put the best of K nodes that have or pull the image first, unless it has much more load than the best so far."""
-    parameters, images, now_s, is_spare = (
-        request.parameters,
-        request.fleet.images,
-        request.now_s,
-        candidates.needed.is_spare,
-    )
+    parameters = request.parameters
+    images = request.fleet.images
+    now_s = request.now_s
+    is_spare = candidates.needed.is_spare
     # Without accounting a placement adds no load, so one node with the image would get every Sandbox.
     is_on = parameters.image_locality and parameters.mode is not AccountingMode.METRICS
     if not is_on or not scored or candidates.has_preferred or is_spare(scored[0].node):

@@ -16,9 +16,11 @@ BUSY_CPU_PERCENT = 90
 def overcommits_memory(node: Node, added: Requirements | None = None) -> bool:
     """Return whether the Sandboxes' limits and the other Pods' requests exceed a node's memory, with `added` on it."""
     account = node.account
-    requested, burst = account.requested.memory, account.burst_memory
+    requested = account.requested.memory
+    burst = account.burst_memory
     if added is not None:
-        requested, burst = requested + added.requests.memory_bytes, burst + added.requests.memory_burst_bytes
+        requested = requested + added.requests.memory_bytes
+        burst = burst + added.requests.memory_burst_bytes
     return burst > 0 and requested + burst > account.allocatable.memory_bytes
 
 

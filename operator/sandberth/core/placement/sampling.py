@@ -69,7 +69,8 @@ class NodeSet(Generic[N]):
 
     def add(self, node: N) -> None:
         """Add a node, which must not belong to any NodeSet yet."""
-        node.node_set, node.position = self, len(self._nodes)
+        node.node_set = self
+        node.position = len(self._nodes)
         self._nodes.append(node)
 
     def remove(self, node: N) -> None:
@@ -99,8 +100,10 @@ class NodeSet(Generic[N]):
         for here in range(len(nodes)):
             there = here + int(rng.random() * (len(nodes) - here))
             chosen = nodes[there]
-            nodes[there], nodes[here] = nodes[here], chosen
-            nodes[there].position, chosen.position = there, here
+            nodes[there] = nodes[here]
+            nodes[here] = chosen
+            nodes[there].position = there
+            chosen.position = here
             yield chosen
 
     def deal(self, rng: Random) -> Iterator[N]:
@@ -114,7 +117,8 @@ class NodeSet(Generic[N]):
         the cards of a removed node are skipped. Only building a new deck takes more than constant time.
         """
         yielded: set[N] = set()
-        remembered, self._remembered = self._remembered, None
+        remembered = self._remembered
+        self._remembered = None
         if remembered is not None and remembered.node_set is self:
             yielded.add(remembered)
             yield remembered
@@ -128,7 +132,8 @@ class NodeSet(Generic[N]):
             here = int(rng.random() * undealt)
             undealt -= 1
             cards = self._cards
-            node, cards[here] = cards[here], cards[undealt]
+            node = cards[here]
+            cards[here] = cards[undealt]
             if node in yielded:
                 cards[undealt] = node
                 continue

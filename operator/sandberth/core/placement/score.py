@@ -45,12 +45,16 @@ def cpu_score(
 
 
 def score(node: Node, request: Request) -> ScoredNode:
-    account, requirements, parameters, now_s = node.account, request.requirements, request.parameters, request.now_s
+    account = node.account
+    requirements = request.requirements
+    parameters = request.parameters
+    now_s = request.now_s
     # Warm Pods count as load only when another warm Pod is placed, so that a pool spreads out.
     accounted = account.scored_cpu(parameters.mode, now_s, with_warm=requirements.warm)
     used = expected_cpu(account, now_s, _cpu_share(node, request))
     cpu = _cpu_term(node, requirements.scored_cpu + accounted, used, parameters)
-    memory, age_seconds = _memory_term(node, request), account.report_age_seconds(now_s)
+    memory = _memory_term(node, request)
+    age_seconds = account.report_age_seconds(now_s)
     return ScoredNode(node, hypot(cpu, memory), accounted, account.in_progress, age_seconds, cpu, memory)
 
 
@@ -61,7 +65,8 @@ def best_first(nodes: Iterable[Node], request: Request) -> list[ScoredNode]:
 
 def score_without(scored: ScoredNode, sandboxes: float, most_share: float, request: Request) -> float:
     """Return the score with some Sandboxes of this size taken off the node, but at most that share of its capacity."""
-    node, parameters = scored.node, request.parameters
+    node = scored.node
+    parameters = request.parameters
     capacity = node.facts.allocatable.cpu_millicores * node.overcommit_percent(parameters.overcommit_percent) / 100
     cpu = min(sandboxes * request.requirements.scored_cpu, most_share * capacity)
     memory = sandboxes * request.requirements.nominal.memory_bytes / max(1, node.facts.allocatable.memory_bytes)
@@ -72,14 +77,16 @@ def score_without(scored: ScoredNode, sandboxes: float, most_share: float, reque
 def _memory_term(node: Node, request: Request) -> float:
     if not request.parameters.memory_score or request.parameters.mode is AccountingMode.METRICS:
         return 0.0
-    account, requirements = node.account, request.requirements
+    account = node.account
+    requirements = request.requirements
     reserved = account.held_memory - (0 if requirements.warm else account.score.warm_memory)
     load = max(reserved + requirements.nominal.memory_bytes, memory_with(node, requirements, request.now_s))
     return load / max(1, account.allocatable.memory_bytes)
 
 
 def _cpu_term(node: Node, accounted: float, used: float, parameters: Parameters) -> float:
-    percent, cpu = node.overcommit_percent(parameters.overcommit_percent), node.facts.allocatable.cpu_millicores
+    percent = node.overcommit_percent(parameters.overcommit_percent)
+    cpu = node.facts.allocatable.cpu_millicores
     return cpu_score(0, accounted, used, cpu, alpha_percent=parameters.alpha_percent, overcommit_percent=percent)
 
 

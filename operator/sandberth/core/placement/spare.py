@@ -82,7 +82,8 @@ def needed_nodes(
     """Return which nodes are spare if `count` more such Sandboxes come. Without a target load, none is."""
     if not parameters.target_load_percent:
         return NO_TARGET
-    key, size = _key(requirements, parameters), _size(requirements, parameters)
+    key = _key(requirements, parameters)
+    size = _size(requirements, parameters)
     order = fleet.fill_orders.pop(key, None)
     if order is None or order.is_outdated(now_s):
         order = _sort_nodes(fleet, requirements, size, parameters, now_s)
@@ -107,7 +108,8 @@ def _devices(requirements: Requirements) -> tuple[str, ...]:
 
 
 def _size(requirements: Requirements, parameters: Parameters) -> Load:
-    nominal, requests = requirements.nominal, requirements.requests_at(parameters.overcommit_percent)
+    nominal = requirements.nominal
+    requests = requirements.requests_at(parameters.overcommit_percent)
     return Load(nominal.cpu_millicores, requests.cpu_millicores, max(nominal.memory_bytes, requests.memory_bytes), 1)
 
 
@@ -140,14 +142,18 @@ def _sort_nodes(
 
 
 def _is_below_target(node: Node, parameters: Parameters) -> bool:
-    room, placed = _room(node, parameters), node.account.placed
+    room = _room(node, parameters)
+    placed = node.account.placed
     return all(map(lt, (placed.nominal_cpu, placed.requested_cpu, placed.memory, placed.pods), room))
 
 
 def _room(node: Node, parameters: Parameters) -> Load:
     """Return how much Sandberth can place on a node before it reaches the target load."""
-    target, allocatable, others = parameters.target_load_percent / 100, node.facts.allocatable, node.account.others
-    pods, most_sandboxes = target * allocatable.pods - others.pods, node.settings.max_sandboxes
+    target = parameters.target_load_percent / 100
+    allocatable = node.facts.allocatable
+    others = node.account.others
+    pods = target * allocatable.pods - others.pods
+    most_sandboxes = node.settings.max_sandboxes
     overcommit = node.overcommit_percent(parameters.overcommit_percent) / 100
     room = Load(
         target * overcommit * allocatable.cpu_millicores - others.nominal_cpu,

@@ -34,7 +34,8 @@ def _hides_load(node: Node, request: Request) -> bool:
 
 
 def _is_too_small(node: Node, request: Request) -> bool:
-    has, needs = node.facts.allocatable, request.requirements
+    has = node.facts.allocatable
+    needs = request.requirements
     memory_limit = needs.requests.memory_bytes + needs.requests.memory_burst_bytes
     return has.cpu_millicores < needs.nominal.cpu_millicores or has.memory_bytes < memory_limit
 

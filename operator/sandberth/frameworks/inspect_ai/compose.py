@@ -106,8 +106,10 @@ def _default_first(services: list[ComposeService], top: Section) -> list[Compose
 
 
 def _plan(services: Sequence[ComposeService], networks: Mapping[str, bool], top: Section) -> Plan:
-    default, network = services[0], network_of(services, networks, top)
-    architectures, runtimes = {it.architecture for it in services} - {""}, {it.runtime for it in services} - {""}
+    default = services[0]
+    network = network_of(services, networks, top)
+    architectures = {it.architecture for it in services} - {""}
+    runtimes = {it.runtime for it in services} - {""}
     for key, values in (("platform", architectures), ("runtime", runtimes)):
         if len(values) > 1:
             top.reject("services", f"differ in `{key}`, but run in one Sandbox: make them equal")
@@ -125,7 +127,8 @@ def _plan(services: Sequence[ComposeService], networks: Mapping[str, bool], top:
 
 
 def _image_plan(service: ComposeService) -> Plan:
-    start, size = start_of(service), service.size
+    start = start_of(service)
+    size = service.size
     warn_about_restart(service, restarts=False)
     fields: SandboxFields = {
         "image": service.image.reference,

@@ -69,7 +69,8 @@ def _plan_of_file(path: Path, variables: Mapping[str, str], images: Images) -> P
 
 def _manifest_fields(manifest: Mapping[str, Any]) -> SandboxFields:
     """Return the client's arguments for a valid Sandbox manifest. Its name is left out, as each sample has its own."""
-    metadata, spec = manifest["metadata"], dict(manifest["spec"])
+    metadata = manifest["metadata"]
+    spec = dict(manifest["spec"])
     for key, value in metadata.items():
         if value and key not in {"name", "generateName", "labels", "annotations"}:
             fix = "; the namespace is that of the kubeconfig's context" if key == "namespace" else ""

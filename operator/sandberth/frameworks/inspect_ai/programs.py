@@ -19,8 +19,10 @@ class Start:
 
 
 def start_of(service: ComposeService) -> Start:
-    keys, image = service.keys, service.image
-    user, program = service.user, None
+    keys = service.keys
+    image = service.image
+    user = service.user
+    program = None
     if service.entrypoint is not None:
         program = (*service.entrypoint, *(service.command or ()))
     elif service.command is not None and (service.command or image.entrypoint is not None):

@@ -153,7 +153,8 @@ class SandberthEnvironment(SandboxEnvironment):
             # Inspect counts the scores that a failed sample already has, unless they are NaN.
             for event in transcript().history.resident_events:
                 if isinstance(event, ScoreEvent):
-                    event.score.value, event.score.explanation = math.nan, self._sample.loss
+                    event.score.value = math.nan
+                    event.score.explanation = self._sample.loss
             raise SampleLostError(self._sample.loss)
 
     @classmethod
@@ -236,7 +237,8 @@ class SandberthEnvironment(SandboxEnvironment):
 
     async def read_file(self, file: str, text: bool = True, *, user: str | None = None) -> str | bytes:
         """Return a file's content. Raises UnicodeDecodeError if `text` is set and the file is not UTF-8."""
-        user, limit = self._file_user(user), SandboxEnvironmentLimits.MAX_READ_FILE_SIZE
+        user = self._file_user(user)
+        limit = SandboxEnvironmentLimits.MAX_READ_FILE_SIZE
         with _as_inspect_errors():
             async with self._sample.call():
                 reading = self._files.read_bytes(self._path(file), max_bytes=limit, user=user, timeout=_FILE_SECONDS)
@@ -245,7 +247,8 @@ class SandberthEnvironment(SandboxEnvironment):
 
     async def connection(self, *, user: str | None = None) -> SandboxConnection:
         """Return the command that opens a shell in the Sandbox."""
-        user, folder = user or self._service.user, self._service.working_dir
+        user = user or self._service.user
+        folder = self._service.working_dir
         command = ["sandberth", "exec", "-it", "--namespace", self._sandbox.namespace]
         command += [*(["--user", user] if user else []), *(["--workdir", folder] if folder else [])]
         command += ["--container", self._service.container] if self._service.container else []
@@ -292,7 +295,8 @@ def _is_passed_on(file: str) -> bool:
 
 def _check_nothing_was_dropped(config: SandboxEnvironmentConfigType | None) -> None:
     """Raise ConfigError if Inspect would run a sample without the configuration that it or its task has declared."""
-    sample, task = _of_caller(Sample), _of_caller(Task)
+    sample = _of_caller(Sample)
+    task = _of_caller(Task)
     for spec in (sample and sample.sandbox, task and task.sandbox):
         if spec and spec.config is not None:
             is_unusual = isinstance(spec.config, str) and spec.type == "docker" and not _is_passed_on(spec.config)

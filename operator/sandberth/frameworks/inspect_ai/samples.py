@@ -90,7 +90,8 @@ class Samples:
             return await self._start_with_fallbacks(planner, experience, *marks(task, sample))
         except BlockedError as error:
             if error.reason == ReadyReason.IMAGE_PULL_FAILED:
-                experience.pull_failure, experience.pull_failed_at = error, loop_time()
+                experience.pull_failure = error
+                experience.pull_failed_at = loop_time()
             raise
         finally:
             experience.has_started.set()
@@ -158,7 +159,8 @@ class Samples:
 
     async def close(self, *, keep: bool) -> list[str]:
         """Delete the remaining Sandboxes, or with `keep` leave them for a day. Return the names of those kept."""
-        names, self._names = sorted(self._names), set()
+        names = sorted(self._names)
+        self._names = set()
         # Close the client, so that it stops postponing the Sandboxes' shutdown times. With `keep`, the code below sets
         # those times a day ahead, and the client would otherwise reset them to only minutes ahead.
         await self.client.close()

@@ -153,7 +153,8 @@ class Section:
         value = self.text_or_list(key)
         if not isinstance(value, str):
             return value
-        words, position = [], 0
+        words = []
+        position = 0
         while found := _WORD.match(value, position):
             parts = _WORD_PART.findall(found["word"])
             words.append("".join(a + b + re.sub(r"(?s)\\(.)", r"\1", quoted) + c for a, b, quoted, c in parts))

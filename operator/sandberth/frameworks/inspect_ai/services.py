@@ -15,7 +15,9 @@ from sandberth.kube.names import BASELINE_CAPABILITIES
 Images = Mapping[Build | str, Image]
 PullPolicy = Literal["Always", "IfNotPresent", "Never"]
 
-STARTED, HEALTHY, COMPLETED = "service_started", "service_healthy", "service_completed_successfully"
+STARTED = "service_started"
+HEALTHY = "service_healthy"
+COMPLETED = "service_completed_successfully"
 _UNBUILT = Image("unbuilt.invalid/image:0", "", (), ())
 _MAY_MATTER = "which can change a result"
 _IGNORED = {
@@ -59,7 +61,8 @@ class ComposeService:
     """A service's keys, checked and converted. Raises ConfigError."""
 
     def __init__(self, name: str, keys: Section, images: Images) -> None:
-        self.name, self.keys = name, keys
+        self.name = name
+        self.keys = keys
         self.is_marked_default = keys.flag("x-default")
         self.architecture = _architecture(keys)
         self.build = _build(keys, self.architecture)
@@ -67,9 +70,13 @@ class ComposeService:
         self.size: Size = size_of(keys)
         self.shm_bytes = keys.size_bytes("shm_size")
         self.environment = _environment(keys)
-        self.entrypoint, self.command = keys.words("entrypoint"), keys.words("command")
-        self.init, self.stdin, self.tty = keys.flag("init"), keys.flag("stdin_open"), keys.flag("tty")
-        self.user, self.working_dir = keys.text("user") or None, keys.text("working_dir") or None
+        self.entrypoint = keys.words("entrypoint")
+        self.command = keys.words("command")
+        self.init = keys.flag("init")
+        self.stdin = keys.flag("stdin_open")
+        self.tty = keys.flag("tty")
+        self.user = keys.text("user") or None
+        self.working_dir = keys.text("working_dir") or None
         if self.working_dir and not self.working_dir.startswith("/"):
             keys.reject("working_dir", "must be an absolute path")
         self.health_check = _health_check(keys.section("healthcheck")) if "healthcheck" in keys else None
@@ -127,14 +134,16 @@ def _build(keys: Section, architecture: str) -> Build | None:
     if re.match(r"\w+://|git@", context := build.text("context")):
         build.reject("context", "must be a folder: clone the repository first")
     folder = build.file(context)
-    dockerfile, arguments = folder / (build.text("dockerfile") or "Dockerfile"), sorted(_given(build, "args").items())
+    dockerfile = folder / (build.text("dockerfile") or "Dockerfile")
+    arguments = sorted(_given(build, "args").items())
     found = Build(folder, dockerfile, tuple(arguments), build.text("target"), architecture and f"linux/{architecture}")
     build.reject_rest()
     return found
 
 
 def _image(keys: Section, build: Build | None, images: Images) -> tuple[Image, PullPolicy | None]:
-    name, policy = keys.text("image"), keys.text("pull_policy")
+    name = keys.text("image")
+    policy = keys.text("pull_policy")
     if build:
         return images.get(build, _UNBUILT), None
     if not re.fullmatch(r"\S+", name):
@@ -158,7 +167,8 @@ def _given(keys: Section, key: str) -> dict[str, str]:
 def _environment(keys: Section) -> dict[str, str]:
     found: dict[str, str] = {}
     for entry in keys.entries("env_file", "path"):
-        path, is_required = entry.file(entry.text("path")), "required" not in entry or entry.flag("required")
+        path = entry.file(entry.text("path"))
+        is_required = "required" not in entry or entry.flag("required")
         entry.reject_rest()
         if os.path.exists(path):  # noqa: PTH110 - Path.exists raises an error for a name that is too long.
             found |= keys.source.variables.with_defaults(found).read_file(path)
@@ -202,13 +212,19 @@ def _mount(entry: Section) -> Mount | None:
     if "short" in entry:
         source, _, rest = entry.text("short").partition(":")
         target, _, flags = rest.partition(":")
-        source, target = (source, target) if rest else ("", source)
-        is_read_only, is_seeded = "ro" in flags.split(","), "nocopy" not in flags.split(",")
+        if not rest:  # A single path is the target of an anonymous volume.
+            target = source
+            source = ""
+        is_read_only = "ro" in flags.split(",")
+        is_seeded = "nocopy" not in flags.split(",")
         kind = "bind" if source.startswith((".", "/", "~")) else "volume"
     else:
-        kind, source, target = entry.text("type"), entry.text("source"), entry.text("target")
+        kind = entry.text("type")
+        source = entry.text("source")
+        target = entry.text("target")
         volume = entry.section("volume")
-        is_read_only, is_seeded = entry.flag("read_only"), not volume.flag("nocopy")
+        is_read_only = entry.flag("read_only")
+        is_seeded = not volume.flag("nocopy")
         entry.section("bind").reject_rest()
         volume.reject_rest()
         entry.reject_rest()
@@ -245,10 +261,13 @@ def _checked_ports(check: HealthCheck | None) -> Iterator[tuple[int, str]]:
 
 
 def _health_check(check: Section) -> HealthCheck | None:
-    test, is_disabled = check.text_or_list("test"), check.flag("disable")
+    test = check.text_or_list("test")
+    is_disabled = check.flag("disable")
     # The default durations of a health check are the same as in Docker.
-    interval, timeout = check.seconds("interval", 30), check.seconds("timeout", 30)
-    start_period, start_interval = check.seconds("start_period", 0), check.seconds("start_interval", 5)
+    interval = check.seconds("interval", 30)
+    timeout = check.seconds("timeout", 30)
+    start_period = check.seconds("start_period", 0)
+    start_interval = check.seconds("start_interval", 5)
     retries = check.count("retries", 3)
     check.reject_rest()
     match ["CMD-SHELL", test] if isinstance(test, str) else test:

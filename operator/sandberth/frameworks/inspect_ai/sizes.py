@@ -25,7 +25,8 @@ class Size:
 def size_of(service: Section) -> Size:
     deploy = service.section("deploy")
     resources = deploy.section("resources")
-    limits, reservations = resources.section("limits"), resources.section("reservations")
+    limits = resources.section("limits")
+    reservations = resources.section("reservations")
     cpu = _agreed(service, "cpus", service.millicores("cpus"), limits.millicores("cpus"))
     if reserved_cpu := reservations.millicores("cpus"):
         cpu = cpu or max(reserved_cpu, DEFAULT_MILLICORES)

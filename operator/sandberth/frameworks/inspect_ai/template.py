@@ -40,14 +40,18 @@ _SEED = (
 
 def template_plan(services: Sequence[ComposeService], hosts: Mapping[str, str], runtime: str) -> Plan:
     """Return the plan for the services, of which the first is the default."""
-    default, names = services[0], {it.name: _container_name(it.name, index) for index, it in enumerate(services)}
+    default = services[0]
+    names = {it.name: _container_name(it.name, index) for index, it in enumerate(services)}
     ordered, early, awaited = _start_order(services)
     # `hostAliases` takes only DNS names, whereas Compose also allows names such as web_browser.
     odd_hosts = {name: ip for name, ip in hosts.items() if not re.fullmatch(rf"{_LABEL}(\.{_LABEL})*", name)}
     volumes = _Volumes(default, odd_hosts)
-    first, last, found = list[Object](), list[Object](), dict[str, Service]()
+    first = list[Object]()
+    last = list[Object]()
+    found = dict[str, Service]()
     for service in ordered:
-        name, condition = names[service.name], awaited.get(service.name)
+        name = names[service.name]
+        condition = awaited.get(service.name)
         container = _container(service, name, is_default=service is default) | volumes.mount(service, name)
         if service is default and service.name not in early:
             start = start_of(service)
@@ -98,7 +102,8 @@ def _always_restarts(service: ComposeService) -> bool:
 
 def _start_order(services: Sequence[ComposeService]) -> tuple[list[ComposeService], set[str], dict[str, str]]:
     """Return the services in order, the names of those among the init containers, and what others wait for."""
-    by_name, awaited = {it.name: it for it in services}, _awaited(services)
+    by_name = {it.name: it for it in services}
+    awaited = _awaited(services)
     default = services[0]
     is_needed = any(default.name in it.depends_on for it in services)
     program = (*(default.entrypoint or ()), *(default.command or ()))
@@ -137,7 +142,8 @@ def _start_order(services: Sequence[ComposeService]) -> tuple[list[ComposeServic
 
 
 def _awaited(services: Sequence[ComposeService]) -> dict[str, str]:
-    by_name, awaited = {it.name: it for it in services}, dict[str, str]()
+    by_name = {it.name: it for it in services}
+    awaited = dict[str, str]()
     for service in services:
         for name, condition in service.depends_on.items():
             if name not in by_name:
@@ -179,7 +185,8 @@ def _container(service: ComposeService, name: str, *, is_default: bool) -> Objec
 
 def _own_program(service: ComposeService) -> Object:
     """Return the fields of a container whose main process is the service's program."""
-    keys, words = service.keys, [literal(word) for word in (*(service.entrypoint or ()), *(service.command or ()))]
+    keys = service.keys
+    words = [literal(word) for word in (*(service.entrypoint or ()), *(service.command or ()))]
     if not words and (service.entrypoint, service.command) != (None, None):
         keys.reject("command", "is empty: name a program, or remove `entrypoint` and `command`")
     ids = ["0" if part == "root" else part for part in service.user.split(":", 1)] if service.user else []
@@ -214,7 +221,8 @@ class _Volumes:
 
     def mount(self, service: ComposeService, container: str) -> Object:
         """Return the fields with which a service's container mounts its volumes."""
-        mounts, seeded = list[Object](), dict[str, str]()
+        mounts = list[Object]()
+        seeded = dict[str, str]()
         for mount in service.mounts:
             if isinstance(mount.source, Path):
                 copy = self.copies.setdefault(mount.source, Copy(mount.source, f"{_FILES}/{len(self.copies)}"))

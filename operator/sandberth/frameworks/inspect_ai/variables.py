@@ -51,12 +51,15 @@ class Variables:
     def parse(self, text: str) -> dict[str, str]:
         """Return the variables in the text of a .env file. Raises ConfigError, which never quotes a line."""
         found: dict[str, str] = {}
-        text, scope, position = re.sub(r"\r\n?", "\n", text), self.with_defaults(found), 0
+        text = re.sub(r"\r\n?", "\n", text)
+        scope = self.with_defaults(found)
+        position = 0
         while (position := next(_SKIPPED.finditer(text, position)).end()) < len(text):
             if not (line := _ASSIGNMENT.match(text, position)):
                 number = text.count("\n", 0, position) + 1
                 raise ConfigError(f"line {number} must be NAME=value, with any quotes closed")
-            name, position = line["name"], line.end()
+            name = line["name"]
+            position = line.end()
             if line["single"] is not None:
                 found[name] = line["single"].replace("\\'", "'")
             elif line["double"] is not None:
@@ -75,7 +78,8 @@ class Variables:
         return self._expand(value, key, 0) if isinstance(value, str) else json.dumps(value)
 
     def _expand(self, text: str, key: str, level: int) -> str:
-        parts, position = [], 0
+        parts = []
+        position = 0
         while found := _REFERENCE.search(text, position):
             parts.append(text[position : found.start()])
             position = found.end()
@@ -91,7 +95,8 @@ class Variables:
         return "".join([*parts, text[position:]])
 
     def _braced(self, found: re.Match[str], key: str, level: int) -> str:
-        name, operator = found["name"], found["operator"]
+        name = found["name"]
+        operator = found["operator"]
         is_set = bool(self.values.get(name)) if found["colon"] else name in self.values
         if operator == "+":
             return self._expand(found["rest"], key, level + 1) if is_set else ""

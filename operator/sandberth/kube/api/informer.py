@@ -159,7 +159,8 @@ class Informer(Generic[T]):
                 # List again, because a silent watch may have a dead connection. Do not count a failure: an idle API
                 # server may just be sending no bookmark events.
                 LOG.debug("The watch of %s was silent for %g s; listing again.", self.path, self._idle_seconds)
-                self._position, self._failures = None, 0
+                self._position = None
+                self._failures = 0
             except Exception as error:  # noqa: BLE001 - The informer must keep running after any error.
                 await self._recover(error)
 
@@ -228,7 +229,9 @@ class Informer(Generic[T]):
             params["continue"] = page.metadata.continue_token
         self.store.replace(items, self._checked_version(page, passed))
         self.lists += 1
-        self.obstacle, self._failing_since, self.is_unserved = None, None, False
+        self.obstacle = None
+        self._failing_since = None
+        self.is_unserved = False
         self._synced.set()
         return page.metadata.resource_version
 

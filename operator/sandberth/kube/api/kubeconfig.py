@@ -195,7 +195,8 @@ def _is_absent(file: Path) -> bool:
 
 def in_cluster(folder: Path = SERVICE_ACCOUNT, environ: Mapping[str, str] = os.environ) -> ClusterAccess:
     """Return the cluster that this pod runs in, as the pod's own service account."""
-    host, port = environ.get("KUBERNETES_SERVICE_HOST"), environ.get("KUBERNETES_SERVICE_PORT", "443")
+    host = environ.get("KUBERNETES_SERVICE_HOST")
+    port = environ.get("KUBERNETES_SERVICE_PORT", "443")
     if not host:
         raise KubeconfigError("KUBERNETES_SERVICE_HOST", "not set, so this is not a pod with a service account")
     tokens = TokenFile(folder / "token")
@@ -335,7 +336,8 @@ def _impersonation(user: NamedEntry) -> Headers:
 
 def _file_or_data(entry: NamedEntry, field: str) -> dict[str, str]:
     """Return a kubeconfig setting such as `client-key` (as an absolute path) or its inline form `client-key-data`."""
-    name, data = entry.get(field), entry.get(f"{field}-data")
+    name = entry.get(field)
+    data = entry.get(f"{field}-data")
     if name and data:
         raise entry.error(f"has both {field} and {field}-data; remove one")
     if not name:

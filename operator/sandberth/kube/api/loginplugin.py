@@ -25,14 +25,16 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.api.kubeconfigfiles import NamedEntry
 from sandberth.kube.api.tls import presenting_context
 
-_V1, _V1BETA1 = "client.authentication.k8s.io/v1", "client.authentication.k8s.io/v1beta1"
+_V1 = "client.authentication.k8s.io/v1"
+_V1BETA1 = "client.authentication.k8s.io/v1beta1"
 _MODES = ("Never", "IfAvailable", "Always")
 _EXTENSION = "client.authentication.k8s.io/exec"
 # The time limit for a credential plugin. It is long, because a person may have to log in with a browser.
 _TIMEOUT_SECONDS = 300.0
 _EARLY_SECONDS = 60.0  # Renew credentials this long before they expire.
 _SHOWN_OUTPUT = 500
-_STDIN, _STDERR = 0, 2
+_STDIN = 0
+_STDERR = 2
 _CREDENTIAL_FIELDS = ("token", "clientCertificateData", "clientKeyData")
 _CLUSTER_FIELDS_FOR_PLUGIN = (
     "server",
@@ -72,7 +74,8 @@ class LoginCommand:
     def from_kubeconfig(cls, user: NamedEntry, cluster: NamedEntry) -> "LoginCommand":
         """Return the command in `user.exec`. Raises LoginError for wrong or unsupported settings."""
         spec = user.get("exec")
-        version, command = spec.get("apiVersion", ""), spec.get("command")
+        version = spec.get("apiVersion", "")
+        command = spec.get("command")
         if not command:
             raise LoginError("exec.command is missing")
         if version not in {_V1, _V1BETA1}:

@@ -13,7 +13,8 @@ from urllib.parse import urlsplit
 def environment_proxy(server: str) -> str | None:
     """Return the proxy URL for a server, or None. Loopback addresses never use a proxy."""
     url = urlsplit(server)
-    host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
+    host = url.hostname or ""
+    port = url.port or (443 if url.scheme == "https" else 80)
     proxy = _variable(f"{url.scheme}_proxy")
     if not proxy or _is_loopback(host):
         return None

@@ -18,7 +18,8 @@ _USUAL_TOLERATIONS = frozenset(
 
 def changes_placement(asked: Requirements, sent: Mapping[str, Any], stored: Mapping[str, Any], pod: PodFacts) -> bool:
     """Return whether a stored pod spec differs in a way that placement did not expect. `asked` knows a RuntimeClass."""
-    requests, constraints = asked.requests, constraints_of(stored)
+    requests = asked.requests
+    constraints = constraints_of(stored)
     if asked.divides_cpu:
         cpu = cpu_millicores(sent["containers"][0]["resources"]["requests"]["cpu"])
         requests = replace(requests, cpu_millicores=cpu + asked.overhead_cpu)

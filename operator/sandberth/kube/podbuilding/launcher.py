@@ -123,7 +123,8 @@ class _Scope:
         self._prefixes = tuple(prefixes) if len(prefixes) <= 100 else ("",)
 
     def define(self, entry: Mapping[str, Any], field: str) -> None:
-        name, value = entry["name"], entry.get("value")
+        name = entry["name"]
+        value = entry.get("value")
         if not _is_plain(entry):
             sources = entry["valueFrom"].values()
             is_optional = any(isinstance(source, Mapping) and source.get("optional") for source in sources)

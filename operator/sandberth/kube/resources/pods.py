@@ -247,7 +247,9 @@ def spec_requests(spec: Mapping[str, Any]) -> Requests:
 
 
 def pod_facts(pod: Pod) -> PodFacts:
-    metadata, spec, status = pod.metadata, pod.spec, pod.status
+    metadata = pod.metadata
+    spec = pod.spec
+    status = pod.status
     annotations = metadata.annotations or {}
     controller_uid, warm, claimed = _controller(metadata, spec)
     main = status.container_statuses or []
@@ -266,7 +268,10 @@ def pod_facts(pod: Pod) -> PodFacts:
     exits = () if status.phase in _TERMINAL else _exits(main)
     is_bound_elsewhere = bool(bound_to and chosen and bound_to != chosen)
     main_ran = any(map(_shows_run, main)) if main else status.phase in {"Running", "Succeeded"}
-    reason, message = HIDDEN_REJECTION if hides_rejection(status) else (status.reason, status.message)
+    reason = status.reason
+    message = status.message
+    if hides_rejection(status):
+        reason, message = HIDDEN_REJECTION
     return PodFacts(
         uid=metadata.uid,
         name=metadata.name,
@@ -326,7 +331,8 @@ def pod_facts(pod: Pod) -> PodFacts:
 
 
 def _unbound(pod: Pod, scheduled: Condition | None) -> Unbound | None:
-    metadata, spec = pod.metadata, pod.spec
+    metadata = pod.metadata
+    spec = pod.spec
     has_ended = metadata.deletion_timestamp is not None or pod.status.phase in _TERMINAL
     if spec.scheduler_name != names.UNBOUND_SCHEDULER_NAME or has_ended:
         return None
@@ -350,7 +356,8 @@ def _repelled_keys(spec: PodSpec) -> frozenset[str]:
 
 
 def _warm(owner: OwnerReference, metadata: Metadata, spec: PodSpec) -> Warm:
-    labels, annotations = metadata.labels or {}, metadata.annotations or {}
+    labels = metadata.labels or {}
+    annotations = metadata.annotations or {}
     containers = [
         (each.name, each.image, _with_current_capabilities(each.security_context))
         for each in (*spec.containers, *(spec.init_containers or ()))
@@ -393,7 +400,8 @@ def _controller(metadata: Metadata, spec: PodSpec) -> tuple[str | None, Warm | N
     owner = next((reference for reference in metadata.owner_references or () if reference.controller), None)
     if owner is None or owner.api_version.partition("/")[0] != names.GROUP:
         return None, None, None
-    labels, annotations = metadata.labels or {}, metadata.annotations or {}
+    labels = metadata.labels or {}
+    annotations = metadata.annotations or {}
     if owner.kind == names.SANDBOXPOOL_KIND:
         return owner.uid, _warm(owner, metadata, spec), None
     if owner.kind != names.SANDBOX_KIND:
@@ -418,7 +426,8 @@ def _limits(spec: PodSpec) -> Requests:
         return [Container(limits=each.limits, is_sidecar=each.is_sidecar) for each in containers]
 
     shape = _shape(spec, PodStatus())
-    main, init = only_limits(shape.containers), only_limits(shape.init_containers)
+    main = only_limits(shape.containers)
+    init = only_limits(shape.init_containers)
     return effective_requests(PodShape(main, init, requests=shape.limits, overhead=shape.overhead))
 
 
@@ -458,7 +467,8 @@ def _shape(spec: PodSpec, status: PodStatus) -> PodShape:
         for container in group or ()
         if container.resources is not None
     }
-    level, actual = spec.resources, status.resources
+    level = spec.resources
+    actual = status.resources
     return PodShape(
         containers=[_container(container, statuses) for container in spec.containers],
         init_containers=[_container(container, statuses) for container in spec.init_containers or ()],
@@ -516,7 +526,8 @@ def _exits(containers: Iterable[ContainerStatus]) -> tuple[tuple[str, Terminated
 
 
 def _last_exit(container: ContainerStatus) -> Terminated | None:
-    state, last = container.state, container.last_state
+    state = container.state
+    last = container.last_state
     if state is not None and (state.running or state.terminated):
         return state.terminated
     return None if last is None else last.terminated

@@ -91,7 +91,9 @@ def _terms(given: Any, namespace: str, labels: Mapping[str, str]) -> list[PodTer
     for term in terms:
         if term.label_selector is None or term.when_unsatisfiable != "DoNotSchedule":
             continue
-        selector, same, other = term.label_selector, term.match_label_keys or [], term.mismatch_label_keys or []
+        selector = term.label_selector
+        same = term.match_label_keys or []
+        other = term.mismatch_label_keys or []
         requirements = (
             *(Requirement(key, "In", (value,)) for key, value in (selector.match_labels or {}).items()),
             *(Requirement(each.key, each.operator, each.values or ()) for each in selector.match_expressions or ()),

@@ -14,7 +14,8 @@ def due_seconds(count: int, rate: float | None, arrivals: Arrivals, rng: Random)
         return [0.0] * count
     if arrivals is Arrivals.EVEN:
         return [number / rate for number in range(count)]
-    times, now = [], 0.0
+    times = []
+    now = 0.0
     for _ in range(count):
         times.append(now)
         now += rng.expovariate(rate)

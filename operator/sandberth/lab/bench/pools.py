@@ -32,7 +32,8 @@ class Pool:
     @asynccontextmanager
     async def filled(self, display: Display) -> AsyncIterator[None]:
         """Create the pool, wait until it is full, and delete it afterwards. After an error the caller cleans up."""
-        target, parameters = self.target, self.parameters
+        target = self.target
+        parameters = self.parameters
         if not target.pool:
             yield
             return

@@ -72,7 +72,9 @@ class _TargetBurst(Burst):
             keep_going=True,
             deletes_at_once=parameters.concurrency,
         )
-        self._target, self._parameters, self._repeat = target, parameters, repeat
+        self._target = target
+        self._parameters = parameters
+        self._repeat = repeat
         self._cpu: dict[str, str] = {}
 
     def add_sized(self, name: str, cpu: str, due: float = 0.0) -> Milestones:

@@ -137,12 +137,14 @@ async def _clean_up(
     client: Client, namespace: str, targets: Sequence[Target], parameters: Parameters, display: Display, *, made: bool
 ) -> None:
     """Delete the benchmark's remaining objects, and the namespace if the benchmark created it."""
-    problem, interrupted = "", False
+    problem = ""
+    interrupted = False
     try:
         if left := await empty(client, namespace, targets, parameters.concurrency):
             problem = f"{counted(left, 'object')} left"
     except asyncio.CancelledError:
-        problem, interrupted = "interrupted", True
+        problem = "interrupted"
+        interrupted = True
     except SandberthError as error:
         problem = str(error)
     rest = "finish it with: sandberth bench --clean"

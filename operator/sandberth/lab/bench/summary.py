@@ -78,7 +78,8 @@ class Run:
 def summarize(run: Run) -> dict[str, Any]:
     """Return the statistics of a run. Values that could not be measured are None or absent."""
     records = run.records
-    asked, ran = len(records), sum(map(run.has_run, records))
+    asked = len(records)
+    ran = sum(map(run.has_run, records))
     created = sum(record.created is not None for record in records)
     begin = min((record.submitted for record in records if record.submitted is not None), default=None)
     times = {stage: [at for each in records if (at := getattr(each, stage)) is not None] for stage in _RATED}
@@ -111,7 +112,8 @@ def summarize(run: Run) -> dict[str, Any]:
 
 def failures(figures: Mapping[str, Any]) -> list[str]:
     """Return what went wrong in a run, one line each."""
-    asked, kind = figures["asked"], f"{figures['target']}, {figures['kind']} {figures['repeat'] + 1}"
+    asked = figures["asked"]
+    kind = f"{figures['target']}, {figures['kind']} {figures['repeat'] + 1}"
     found = []
     if figures["refused"]:
         found.append(f"{figures['refused']} of {asked} were not created: {figures['first_error']}")
@@ -144,7 +146,8 @@ def _writes_per_claim(run: Run) -> float | None:
     """Return the API writes per claimed warm Pod, or None unless every object was a Sandbox that started warm."""
     if run.readings is None or not run.of_sandboxes or not all(record.warm for record in run.records):
         return None
-    before, after = run.readings.start.requests, run.readings.end.requests
+    before = run.readings.start.requests
+    after = run.readings.end.requests
     return None if before is None or after is None else claim_writes(before, after) / len(run.records)
 
 
@@ -153,7 +156,10 @@ def _latencies(records: Sequence[Milestones], first: str, second: str) -> dict[s
 
 
 def _costs(readings: Readings, objects: int) -> dict[str, Any]:
-    start, ran, after, end = readings.start, readings.ran, readings.after_ran, readings.end
+    start = readings.start
+    ran = readings.ran
+    after = readings.after_ran
+    end = readings.end
     processes: dict[str, Any] = {}
     for name, began in start.cpu_seconds.items():
         if name not in ran.cpu_seconds or name not in end.cpu_seconds or name not in after.cpu_seconds:

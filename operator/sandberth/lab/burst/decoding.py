@@ -69,7 +69,8 @@ _OBJECTS = msgspec.json.Decoder(_Object)
 def decode_pod(content: bytes) -> SeenPod:
     """Decode the fields of a Pod that the benchmark needs. Raises msgspec.MsgspecError for invalid JSON."""
     pod = _PODS.decode(content)
-    metadata, status = pod.metadata, pod.status
+    metadata = pod.metadata
+    status = pod.status
     return SeenPod(
         uid=metadata.uid,
         namespace=metadata.namespace,

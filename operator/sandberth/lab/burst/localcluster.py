@@ -85,7 +85,8 @@ def kubeconfig_of(plan: ClusterPlan, cluster: LocalCluster) -> Path:
     """Return the administrator's kubeconfig or, with `as_tenant`, that of an equally privileged service account."""
     if not plan.as_tenant:
         return cluster.kubeconfig
-    namespace, account = "default", "bench"
+    namespace = "default"
+    account = "bench"
     run_kubectl(cluster, "create", "serviceaccount", account, "--namespace", namespace)
     binding = ("--clusterrole=cluster-admin", f"--serviceaccount={namespace}:{account}")
     run_kubectl(cluster, "create", "clusterrolebinding", account, *binding)
@@ -104,7 +105,8 @@ def refresh_reports(cluster: LocalCluster, *, sandboxes: int = 0, other_pods: in
             return {each["metadata"]["name"]: each.get("status", {}).get("report", {}) for each in items}
 
         def renewed() -> bool:
-            before, taken = reports(), _total(cluster, _TAKEN)
+            before = reports()
+            taken = _total(cluster, _TAKEN)
             services.report_now(cluster)
             _wait(lambda: all(_version(after) > _version(before[name]) for name, after in reports().items()), _LATE)
             _wait(lambda: _total(cluster, _TAKEN) >= taken + len(before), "the operator has not applied the reports")

@@ -42,7 +42,8 @@ class Milestones:
 
     def between(self, first: str, second: str) -> float | None:
         """Return the seconds between two stages of the object, or None if either was not observed."""
-        begin, end = getattr(self, first), getattr(self, second)
+        begin = getattr(self, first)
+        end = getattr(self, second)
         return None if begin is None or end is None else float(end - begin)
 
     def as_json(self) -> dict[str, Any]:

@@ -87,7 +87,8 @@ class Recorder:
         self._reach(record, "submitted", self._clock())
 
     def created(self, record: Milestones, uid: str, resource_version: int = 0) -> None:
-        record.uid, record.created_version = uid, resource_version
+        record.uid = uid
+        record.created_version = resource_version
         self._reach(record, "created", self._clock())
         self._learn(record, uid)
 

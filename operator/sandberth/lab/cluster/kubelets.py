@@ -70,7 +70,8 @@ class BuiltinKubelets:
         await asyncio.gather(informer.run(), resync(), *(work() for _ in range(_WORKERS)))
 
     async def _sync_node(self, node: Object) -> None:
-        name, now = node["metadata"]["name"], _now()
+        name = node["metadata"]["name"]
+        now = _now()
         owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": node["metadata"]["uid"]}
         lease = {
             "apiVersion": "coordination.k8s.io/v1",
@@ -98,7 +99,9 @@ class BuiltinKubelets:
 
 
 def _running(pod: Object) -> Object:
-    spec, status, now = pod["spec"], pod["status"], _now()
+    spec = pod["spec"]
+    status = pod["status"]
+    now = _now()
     began = status.get("startTime", now)
 
     def container(each: Object, *, runs: bool) -> Object:

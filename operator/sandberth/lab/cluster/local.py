@@ -136,7 +136,8 @@ class LocalCluster(Cluster):
         if running.is_ready():
             with running.api() as api:
                 items = api.get("/api/v1/nodes")["items"]
-            total, ready = len(items), sum(map(is_usable, items))
+            total = len(items)
+            ready = sum(map(is_usable, items))
         return {
             "name": self.name,
             "state": "up" if self.healthy() and _services_run(state) else "degraded",

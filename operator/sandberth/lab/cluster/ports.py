@@ -13,7 +13,8 @@ from sandberth.lab.cluster.errors import ClusterError
 
 LOOPBACK = "127.0.0.1"
 _EPHEMERAL_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
-_LOWEST, _HIGHEST = 20_000, 65_535
+_LOWEST = 20_000
+_HIGHEST = 65_535
 
 
 def candidate_ports(ephemeral: tuple[int, int]) -> range:

@@ -135,5 +135,7 @@ def _look_up(pid: int) -> _Entry:
         return _Entry()
     # The second field of /proc/PID/stat is the program's name in parentheses, and may contain spaces and parentheses.
     fields = stat[stat.rindex(")") + 2 :].split()
-    state, threads, start_ticks = fields[0], int(fields[17]), fields[19]
+    state = fields[0]
+    threads = int(fields[17])
+    start_ticks = fields[19]
     return _Entry(f"{_BOOT_ID.read_text().strip()}:{start_ticks}", state, threads)

@@ -213,16 +213,19 @@ def _start(cluster: LocalCluster, name: str, arguments: list[str]) -> Service:
 
 
 def _spawn(cluster: LocalCluster, name: str, access: Path, arguments: list[str], former: Service | None) -> Service:
-    folder, state = ClusterFolder(cluster.directory), cluster.read_state()
+    folder = ClusterFolder(cluster.directory)
+    state = cluster.read_state()
     more = {OPERATOR: [_PAGE], SCORES: [_PAGE, _EXTENDER]}.get(name, [])
     held = HeldPorts([name, *more], ports_of_all_clusters(), Random())
-    port, page_port = held.numbers[name], held.numbers.get(_PAGE, 0)
+    port = held.numbers[name]
+    page_port = held.numbers.get(_PAGE, 0)
     if name == SCORES:
         if former is None:
             state.ports[_EXTENDER] = held.numbers[_EXTENDER]
         else:
             # Restart the extender on its previous ports, because a running kube-scheduler cannot learn a new address.
-            port, page_port = former.port, former.page_port
+            port = former.port
+            page_port = former.page_port
         arguments = ["--port", str(state.ports[_EXTENDER]), *arguments]
     if name == SCHEDULER:
         argv = scheduler_command(folder, access, port, state.ports[_EXTENDER])
@@ -258,7 +261,8 @@ def _answers(cluster: LocalCluster, name: str, service: Service) -> bool:
 
 
 def _wait_until_ready(cluster: LocalCluster, name: str) -> int:
-    service, log = _service(cluster, name), _log(cluster, name)
+    service = _service(cluster, name)
+    log = _log(cluster, name)
 
     def check() -> bool:
         if not processes.is_running(service.process):

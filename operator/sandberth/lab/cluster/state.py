@@ -28,7 +28,8 @@ class ClusterOptions:
 
     def differences(self, asked: "ClusterOptions") -> list[str]:
         """Return the differences from `asked`, such as "nodes is 3, not 10"."""
-        mine, theirs = asdict(self), asdict(asked)
+        mine = asdict(self)
+        theirs = asdict(asked)
         return [f"{key} is {value}, not {theirs[key]}" for key, value in mine.items() if value != theirs[key]]
 
 

@@ -112,7 +112,8 @@ async def _prepare(cluster: LocalCluster, parameters: Parameters) -> None:
 
 
 async def _burst(cluster: LocalCluster, parameters: Parameters, setting: str, display: Display, show: Show) -> Outcome:
-    count, rate = parameters.count, parameters.rate
+    count = parameters.count
+    rate = parameters.rate
     async with Client(cluster_access(cluster.kubeconfig)) as client:
         census, notes = await take_census(client, {})
         if notes:
@@ -152,7 +153,8 @@ async def _wait_while_progressing(burst: Burst, left: Callable[[], int]) -> bool
 
 
 def _outcome(setting: str, asked: int, burst: Burst, census: Census | None) -> Outcome:
-    records, sandboxes = burst.records, burst.watches.objects[0].store
+    records = burst.records
+    sandboxes = burst.watches.objects[0].store
     figures = node_figures(census, records, at_once=True)
     return Outcome(
         setting=setting,

@@ -49,7 +49,9 @@ def failures(outcomes: Iterable[Outcome]) -> list[str]:
     """Return a message for each result that differs from what its accounting mode should achieve."""
     found: list[str] = []
     for outcome in outcomes:
-        name, spread, allocated = outcome.setting, outcome.cv_count, outcome.cv_allocated
+        name = outcome.setting
+        spread = outcome.cv_count
+        allocated = outcome.cv_allocated
         if outcome.running != outcome.asked:
             found.append(f"{name}: {outcome.running} of {counted(outcome.asked, 'Sandbox', 'Sandboxes')} Running")
         found += [f"{name}: {fault}" for fault in outcome.faults]

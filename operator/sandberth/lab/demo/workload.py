@@ -27,7 +27,8 @@ def between_reports(parameters: Parameters) -> list[list[int]]:
 
 def foreign_pods(parameters: Parameters) -> dict[str, Body]:
     """Return a Pod of random size for each node, by name."""
-    rng, pods = random.Random(parameters.seed), {}
+    rng = random.Random(parameters.seed)
+    pods = {}
     for number in range(parameters.nodes):
         requests = {"cpu": format_cpu(rng.randint(0, parameters.foreign_millicores))}
         containers = [{"name": "main", "image": "foreign", "resources": {"requests": requests}}]
@@ -41,7 +42,9 @@ def faults(sandboxes: Iterable[SeenObject], pods: Iterable[SeenPod]) -> tuple[st
     for each in pods:
         for uid in each.owners:
             by_owner[uid].append(each)
-    lost, doubled, elsewhere = [], [], []
+    lost = []
+    doubled = []
+    elsewhere = []
     for seen in sandboxes:
         own = by_owner.pop(seen.uid, [])
         if len(own) > 1:

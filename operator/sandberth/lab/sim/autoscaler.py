@@ -26,7 +26,8 @@ class Autoscaler:
     """Keeps between one and all of a run's nodes up. `bring_up` makes a node appear."""
 
     def __init__(self, world: World, lifecycle: Lifecycle, bring_up: Callable[[TrueNode], None]) -> None:
-        self._world, self._clock = world, world.clock
+        self._world = world
+        self._clock = world.clock
         self._lifecycle = lifecycle
         self._bring_up = bring_up
         self._booting: set[TrueNode] = set()

@@ -31,7 +31,8 @@ class Clock:
 
     def run(self, end_us: int, busy: Callable[[], bool], tick: Callable[[float], None] | None) -> None:
         """Run all events up to `end_us`, and then continue for as long as `busy()` returns True."""
-        events, count = self._events, 0
+        events = self._events
+        count = 0
         while events:
             if events[0][0] > end_us and not busy():
                 break

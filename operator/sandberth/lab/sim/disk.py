@@ -14,7 +14,8 @@ class Disk:
     """Holds the real state of one node's images, which the simulated operator cannot read."""
 
     def __init__(self, clock: Clock, pull_us: int) -> None:
-        self._clock, self._pull_us = clock, pull_us
+        self._clock = clock
+        self._pull_us = pull_us
         self._images: dict[str, None] = {}  # The images on the node's disk, with the least recently used one first.
         self._users: Counter[str] = Counter()  # The number of Pods that use each image or wait for it.
         # Maps each image in the pull queue to callbacks that start its waiting Pods. One image is pulled at a time.

@@ -5,7 +5,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-TEXT_COLOUR, AXIS_COLOUR = "#222222", "#777777"
+TEXT_COLOUR = "#222222"
+AXIS_COLOUR = "#777777"
 
 
 @contextmanager

@@ -32,7 +32,9 @@ class Lifecycle:
     """Simulates the placement, start and removal of every sandbox in one run."""
 
     def __init__(self, world: World) -> None:
-        self._world, self._clock, self._tally = world, world.clock, world.tally
+        self._world = world
+        self._clock = world.clock
+        self._tally = world.tally
         self._settings = world.settings
         self._end_us = round(world.settings.duration * MICROSECONDS)
         self._measured_from_us = round((world.settings.measure_after or 0) * MICROSECONDS)
@@ -75,7 +77,8 @@ class Lifecycle:
             self._place((request, 1, NOWHERE))
 
     def _claim(self, request: Request, warm: WarmPod) -> None:
-        attempt_id, node = f"{request.number}.1", warm.node
+        attempt_id = f"{request.number}.1"
+        node = warm.node
         attempt = Attempt(attempt_id, 1, request, 0, node, node.uid, replace(warm.pod, attempt_id=attempt_id))
         node.assigned[attempt_id] = attempt
         self._tally.starting += 1
@@ -181,7 +184,8 @@ class Lifecycle:
     # --- what happens on the node ---
 
     def _registered(self, attempt: Attempt) -> None:
-        node, request = attempt.node, attempt.request
+        node = attempt.node
+        request = attempt.request
         if attempt.lost:
             return
         if not node.is_up:
@@ -205,7 +209,9 @@ class Lifecycle:
             self._wait_for_image(attempt, request.image)
 
     def _wait_for_image(self, attempt: Attempt, image: str) -> None:
-        node, request, disk = attempt.node, attempt.request, self._world.disks[attempt.node]
+        node = attempt.node
+        request = attempt.request
+        disk = self._world.disks[attempt.node]
         is_measured = request.at_us >= self._measured_from_us
 
         def start_pod() -> None:
@@ -331,7 +337,8 @@ class Lifecycle:
         """Mark the attempt's Pod as lost because its node failed. The operator does not know this yet."""
         self._tally.failed += 1
         self._tally.starting += attempt.present
-        attempt.present, attempt.lost = False, True
+        attempt.present = False
+        attempt.lost = True
 
     def node_lost(self, attempts: list[Attempt]) -> None:
         """Place the sandboxes of a deleted Node again, each as soon as its Pod's create request has a response."""

@@ -44,7 +44,8 @@ SHARED_SETTINGS = (
     "seed",
     "repeat",
 )
-_SIZE_MILLICORES, _USED_MILLICORES = 1000, 90
+_SIZE_MILLICORES = 1000
+_USED_MILLICORES = 90
 _REPORT_SECONDS = 20
 _OLDEST_SAMPLE_SECONDS = 11
 _CLOSED_SECONDS = 300
@@ -104,7 +105,10 @@ class _Replay:
     def __init__(
         self, settings: Settings, memory: MemorySettings, size: MemorySize, mode: AccountingMode, tally: _Tally
     ) -> None:
-        self._settings, self._memory, self._size, self._tally = settings, memory, size, tally
+        self._settings = settings
+        self._memory = memory
+        self._size = size
+        self._tally = tally
         self._parameters = replace(
             settings.parameters(mode), memory_ceiling_percent=memory.ceiling_percent, memory_score=True
         )
@@ -123,7 +127,8 @@ class _Replay:
 
     def run(self, number: int) -> None:
         seed = f"{self._settings.seed}/{number}"
-        backlog, rng = self._backlog(Random(f"{seed}/backlog")), Random(f"{seed}/placement")
+        backlog = self._backlog(Random(f"{seed}/backlog"))
+        rng = Random(f"{seed}/placement")
         for now_s in range(1, max(1, round(self._settings.duration)) + 1):
             for _ in range(_STARTS_A_SECOND * len(self._nodes)):
                 if not self._start_next(backlog, rng, now_s):
@@ -148,7 +153,8 @@ class _Replay:
         return _Task(trace, len(trace), "finished")
 
     def _start_next(self, backlog: Iterator[_Task], rng: Random, now_s: int) -> bool:
-        attempt_id, requirements = next(self._attempt_ids), self._requirements
+        attempt_id = next(self._attempt_ids)
+        requirements = self._requirements
         choice = choose(request := Request(self._fleet, requirements, self._parameters, rng, now_s))
         if choice.chosen is None:
             return False
@@ -215,7 +221,8 @@ def replay_all(
         for number in range(settings.repeat):
             _Replay(settings, memory, size, mode, tally).run(number)
             progress((index + (number + 1) / settings.repeat) / len(cases))
-        outcomes, ended = tally.outcomes, max(1, tally.outcomes.total())
+        outcomes = tally.outcomes
+        ended = max(1, tally.outcomes.total())
         results.append(
             {
                 "accounting": mode.value,

@@ -14,7 +14,9 @@ _NODE_UPDATE_US = 10 * MICROSECONDS
 
 class NodeEvents:
     def __init__(self, world: World, lifecycle: Lifecycle) -> None:
-        self._world, self._clock, self._settings = world, world.clock, world.settings
+        self._world = world
+        self._clock = world.clock
+        self._settings = world.settings
         self._lifecycle = lifecycle
         self._heartbeat = world.settings.heartbeat
         self._intervals = world.stream("heartbeats")
@@ -72,7 +74,8 @@ class NodeEvents:
         self._world.compare(node)
 
     def _list_images(self, node: TrueNode) -> None:
-        images, sizes = self._world.replicas[0].fleet.images, self._world.disks[node].listed()
+        images = self._world.replicas[0].fleet.images
+        sizes = self._world.disks[node].listed()
         self._clock.after(_NODE_UPDATE_US, lambda _: images.set_listed(node.name, sizes))
         self._clock.after(_LIST_IMAGES_US, self._list_images, node)
 
@@ -88,7 +91,8 @@ class NodeEvents:
         node.is_up = False
         for attempt in node.assigned.values():
             self._lifecycle.lose(attempt)
-        node.present, node.warm = {}, {}
+        node.present = {}
+        node.warm = {}
         node.sandbox_cpu = node.warm_cpu = 0
         self._clock.after(round(self._settings.failure_detection * MICROSECONDS), self._notice, node)
 
@@ -97,7 +101,8 @@ class NodeEvents:
         lost: list[Attempt] = list(node.assigned.values())
         for replica in self._world.replicas:
             replica.node_vanished(node)
-        node.assigned, node.unseen_ends = {}, {}
+        node.assigned = {}
+        node.unseen_ends = {}
         self._clock.after(round(self._settings.node_repair * MICROSECONDS), self.bring_up, node)
         self._lifecycle.node_lost(lost)
         if self._lifecycle.pool is not None:

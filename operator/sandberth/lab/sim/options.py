@@ -66,7 +66,8 @@ def memory_sizes(text: str) -> tuple[MemorySize, ...]:
     found = []
     for part in text.split(","):
         first, dash, second = part.partition("-")
-        reserved, limit = memory_bytes(first), memory_bytes(second if dash else first)
+        reserved = memory_bytes(first)
+        limit = memory_bytes(second if dash else first)
         if limit < reserved:
             raise ValueError(f"{part!r} has a limit below its reserved memory; put the smaller size first")
         found.append(MemorySize(reserved, limit))

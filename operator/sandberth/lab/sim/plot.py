@@ -41,8 +41,10 @@ def save_plot(settings: Settings, outcomes: Sequence[Outcome], path: Path) -> No
             _draw_scaling(figure.subplots(2, sharex=True, height_ratios=(3, 2)), shown)
             figure.suptitle(f"{settings.scenario}: nodes that an autoscaler keeps", fontsize=10, color=TEXT_COLOUR)
         return
-    least_width, height, rows = (8.0, 6.6, (0.2 * len(shown), 1.15, 1)) if settings.images else (6.0, 5.4, (1.15, 1))
-    with saved_figure([path], (max(least_width, 2.6 * len(shown)), height), 120, style) as figure:
+    min_width = 8.0 if settings.images else 6.0
+    height = 6.6 if settings.images else 5.4
+    rows = (0.2 * len(shown), 1.15, 1) if settings.images else (1.15, 1)
+    with saved_figure([path], (max(min_width, 2.6 * len(shown)), height), 120, style) as figure:
         grid = figure.add_gridspec(len(rows), len(shown), height_ratios=rows)
         if settings.images:
             _draw_image_results(grid[0, :].subgridspec(1, 4).subplots(sharey=True), shown)

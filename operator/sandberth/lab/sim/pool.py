@@ -33,8 +33,11 @@ class Pool:
     """The warm pool of a simulation run. It supports only one operator replica."""
 
     def __init__(self, world: World, size: int) -> None:
-        self._world, self._clock, self._settings = world, world.clock, world.settings
-        self._replica, self._ledger = world.replicas[0], world.replicas[0].ledger
+        self._world = world
+        self._clock = world.clock
+        self._settings = world.settings
+        self._replica = world.replicas[0]
+        self._ledger = world.replicas[0].ledger
         self._size = size
         self._cpu = round(world.settings.sandbox_cpu[0] * 1000)
         self._requirements = Requirements(
@@ -133,7 +136,8 @@ class Pool:
             self._world.compare(warm.node)
 
     def _place(self, excluded: Iterable[str]) -> WarmPod | None:
-        uid, requirements = f"pool.{next(self._slots)}", self._requirements
+        uid = f"pool.{next(self._slots)}"
+        requirements = self._requirements
         index = self._replica.choose(uid, requirements, frozenset(excluded), self._clock.now_s)
         if index is None:
             return None
@@ -142,7 +146,8 @@ class Pool:
         pod = PodAllocation(
             uid, uid, node.name, requirements.nominal, requirements.requests_at(node.overcommit_percent)
         )
-        self._pods[uid], self._starting[uid] = WarmPod(uid, node, pod), node.uid
+        self._pods[uid] = WarmPod(uid, node, pod)
+        self._starting[uid] = node.uid
         return self._pods[uid]
 
     def _created(self, warm: WarmPod) -> None:

@@ -12,8 +12,11 @@ from sandberth.core.placement.sampling import Sampler
 from sandberth.lab.sim.distributions import Distribution, fixed
 
 DEFAULT_INTERVAL_SECONDS = 20.0
-_AT_ONCE, _FOR_EVER = fixed(0), fixed(0)
-_EVERY_20_S, _AFTER_A_MILLISECOND, _SOON = fixed(20), fixed(0.001), fixed(0.2)
+_AT_ONCE = fixed(0)
+_FOR_EVER = fixed(0)
+_EVERY_20_S = fixed(20)
+_AFTER_A_MILLISECOND = fixed(0.001)
+_SOON = fixed(0.2)
 _CLAIM = fixed(0.015)
 
 

@@ -76,7 +76,8 @@ def image_table(results: dict[str, Any]) -> Table:
     for heading in ("PULLS", "MEAN WAIT", "P95 WAIT", "MAX/MEAN", "STARTED", "NOT STARTED"):
         result.add_column(heading, justify="right", no_wrap=True)
     for label, values in results.items():
-        images, waits = values["images"], values["images"]["wait_seconds"]
+        images = values["images"]
+        waits = values["images"]["wait_seconds"]
         result.add_row(
             label,
             f"{images['pulls']:.0f}",

@@ -27,7 +27,8 @@ def generate_traces(rng: Random) -> list[Trace]:
     traces: list[Trace] = []
     for rank, duration_rank in zip(ranks, rng.sample(ranks, _RUNS), strict=True):
         seconds = round(_quantile(_SECONDS, duration_rank))
-        peak, peak_seconds = _quantile(_PEAK_MIB, rank), round(seconds * _SHARE_AT_PEAK)
+        peak = _quantile(_PEAK_MIB, rank)
+        peak_seconds = round(seconds * _SHARE_AT_PEAK)
         usual_seconds = seconds - peak_seconds
         usual = round((_quantile(_MEAN_MIB, rank) * seconds - peak * peak_seconds) / usual_seconds)
         before = rng.randrange(usual_seconds)
@@ -38,7 +39,8 @@ def generate_traces(rng: Random) -> list[Trace]:
 def _quantile(known: dict[float, int], rank: float) -> float:
     ranks = list(known)
     above = max(1, bisect_left(ranks, rank))
-    low, high = ranks[above - 1], ranks[above]
+    low = ranks[above - 1]
+    high = ranks[above]
     return known[low] + (known[high] - known[low]) * (rank - low) / (high - low)
 
 

@@ -63,7 +63,8 @@ def _images(settings: Settings, run: int) -> Iterator[str | None]:
     """Return an endless series of random images. The image of rank r has the weight 1 / (r + 10)."""
     if not settings.images:
         return repeat(None)
-    rng, ranks = stream(settings.seed, run, "images"), range(settings.images)
+    rng = stream(settings.seed, run, "images")
+    ranks = range(settings.images)
     # Hash the image names, so that their order is unrelated to popularity. The order matters because a simulated Node
     # lists only its alphabetically first images.
     names = [f"registry.example/task@sha256:{sha256(str(rank).encode()).hexdigest()}" for rank in ranks]
@@ -84,7 +85,8 @@ def _groups(settings: Settings, rng: Random) -> Iterator[tuple[int, int]]:
 
 
 def _steady_times(settings: Settings, rng: Random) -> Iterator[int]:
-    rate, end_us = settings.sandboxes_per_second / settings.group_size, round(settings.duration * MICROSECONDS)
+    rate = settings.sandboxes_per_second / settings.group_size
+    end_us = round(settings.duration * MICROSECONDS)
     if not rate:
         return iter(())
     gap = Distribution("exp", 1 / rate)
@@ -100,7 +102,8 @@ def _share_of_peak(at_us: int) -> float:
 
 def _exit_us(settings: Settings, lifetime_us: int | None, at_us: int, rng: Random) -> int | None:
     """Return how long a sandbox runs before it exits by itself, or None if it does not."""
-    ends, share = rng.random() < settings.self_exit, rng.random()
+    ends = rng.random() < settings.self_exit
+    share = rng.random()
     if not ends:
         return None
     span_us = lifetime_us if lifetime_us is not None else round(settings.duration * MICROSECONDS) - at_us

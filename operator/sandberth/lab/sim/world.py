@@ -43,7 +43,9 @@ class World:
     """The state that all parts of one simulation run share."""
 
     def __init__(self, settings: Settings, mode: AccountingMode, run: int) -> None:
-        self.settings, self.mode, self.run = settings, mode, run
+        self.settings = settings
+        self.mode = mode
+        self.run = run
         self.clock = Clock()
         self.tally = Tally()
         noise = self.stream("noise")

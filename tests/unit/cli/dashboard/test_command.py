@@ -48,7 +48,8 @@ class Cluster:
         return web.json_response(status(404, "NotFound"), status=404)
 
     async def forward(self, request, pod):
-        stream, port = web.WebSocketResponse(protocols=["v4.channel.k8s.io"]), int(request.query["ports"])
+        stream = web.WebSocketResponse(protocols=["v4.channel.k8s.io"])
+        port = int(request.query["ports"])
         await stream.prepare(request)
         for channel in (b"\x00", b"\x01"):
             await stream.send_bytes(channel + port.to_bytes(2, "little"))
@@ -78,7 +79,8 @@ class Cluster:
 
 @pytest.fixture
 async def cluster(tmp_path):
-    cluster, app = Cluster(tmp_path), web.Application()
+    cluster = Cluster(tmp_path)
+    app = web.Application()
     app.router.add_get("/{path:.*}", cluster.respond)
     async with TestServer(app) as server:
         (tmp_path / "kubeconfig").write_text(json.dumps(a_kubeconfig(f"http://127.0.0.1:{server.port}")))
@@ -138,7 +140,8 @@ async def test_dashboard_closes_old_connections_and_keeps_its_local_port_when_th
 
 
 async def test_dashboard_command_port_forwards_to_a_ready_operator_pod_if_there_is_no_leader_lease(cluster):
-    cluster.pods, cluster.lease = [an_operator_pod("b", ready=False), an_operator_pod("a", args=ON)], None
+    cluster.pods = [an_operator_pod("b", ready=False), an_operator_pod("a", args=ON)]
+    cluster.lease = None
 
     assert await reply_at(await printed_port(await cluster.start())) == "sandberth-system/a:8090 hello\n"
 

@@ -15,7 +15,8 @@ from sandberth.kube import names
 from sandberth.kube.defaults import EARLIER_IDLE, IDLE
 from tests.unit.test_flags import SHIPPED as SHIPPED_FLAGS
 
-BOXES, REPORTS = "sandboxes.sandberth.dev", "reports.sandberth.dev"
+BOXES = "sandboxes.sandberth.dev"
+REPORTS = "reports.sandberth.dev"
 NOW = datetime(2030, 1, 1, 12, tzinfo=UTC)
 NAMESPACE = names.NAMESPACE
 SHIPPED = shipped(NAMESPACE)
@@ -119,7 +120,8 @@ def without(mapping: Any, name: str, value: Any) -> dict[str, Any]:
 
 DEFINITIONS = an_installation().definitions
 OLD_SCHEMA: Any = {**established({}), "spec": {"versions": [{"name": "v1alpha1", "schema": {}}]}}
-POLICIES, BINDINGS = an_installation().policies, an_installation().bindings
+POLICIES = an_installation().policies
+BINDINGS = an_installation().bindings
 AUDITING = {"spec": {"policyName": "reports.sandberth.dev", "validationActions": ["Audit"]}}
 OTHER_RULE = {"spec": {"failurePolicy": "Ignore"}}
 RIGHTS = an_installation().rights

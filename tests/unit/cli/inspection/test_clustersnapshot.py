@@ -19,7 +19,8 @@ from sandberth.flags import Flags, read
 from sandberth.kube.manifest import manifest_of, sandbox_of, sized
 from tests.builders import a_pod, a_size
 
-NOW_S, WALL_S = 5_000.0, datetime(2026, 11, 30, tzinfo=UTC).timestamp()
+NOW_S = 5_000.0
+WALL_S = datetime(2026, 11, 30, tzinfo=UTC).timestamp()
 SANDBOX = sized("1", "1Gi", {}, "team")
 
 
@@ -27,7 +28,9 @@ SANDBOX = sized("1", "1Gi", {}, "team")
 def snapshot() -> ClusterSnapshot:
     client: Any = None
     made = ClusterSnapshot(client)
-    made.state.now_s, made.state.wall_s, made.now_s = lambda: NOW_S, lambda: WALL_S, NOW_S
+    made.state.now_s = lambda: NOW_S
+    made.state.wall_s = lambda: WALL_S
+    made.now_s = NOW_S
     return made
 
 
@@ -142,7 +145,8 @@ def test_top_command_prints_a_sorted_table_that_ends_with_a_summary(snapshot: Cl
             snapshot.state.ledger.pod_observed(a_pod(f"{uid}.1", node_name=f"n{number}", pod_uid=uid))
     node(snapshot, "other")
 
-    by_name, by_sandboxes = lines(snapshot), lines(snapshot, sort=Sorting.SANDBOXES, labels={"zone": "a"})
+    by_name = lines(snapshot)
+    by_sandboxes = lines(snapshot, sort=Sorting.SANDBOXES, labels={"zone": "a"})
 
     assert [line.split()[0] for line in by_name[:5]] == ["NODE", "n1", "n2", "n10", "other"]
     assert [line.split()[0] for line in by_sandboxes[1:4]] == ["n10", "n2", "n1"]

@@ -46,8 +46,10 @@ POOL = an_object(
 
 def warm_pods(user: RunAs = RunAs.ROOT) -> list[Object]:
     """Return three ready Pods and a starting one."""
-    pool, pods = SandboxPool.from_object(POOL), []
-    digest, requirements = shape_of(pool.sandbox, pool.spec, user).digest, requirements_of(pool.sandbox.spec)
+    pool = SandboxPool.from_object(POOL)
+    pods = []
+    digest = shape_of(pool.sandbox, pool.spec, user).digest
+    requirements = requirements_of(pool.sandbox.spec)
     for slot in range(1, 5):
         pod = build_warm_pod(
             pool, slot, requirements, digest=digest, node=a_node(), overcommit_percent=400, run_as=user
@@ -104,7 +106,8 @@ def run(command: str, spec: Object = SPEC) -> str:
 
 
 def test_top_command_counts_warm_pods_separately_and_lists_pools(cluster: Cluster) -> None:
-    text, [node] = run("top"), json.loads(run("top -o json"))["nodes"]
+    text = run("top")
+    [node] = json.loads(run("top -o json"))["nodes"]
 
     assert "SANDBOXES WARM WARM-CPU SCORE" in text
     assert "DESIRED READY STARTING USED HITS MISSES REASON team python 4 3 1 5 6 7 Full" in text
@@ -115,7 +118,8 @@ def test_top_command_counts_warm_pods_separately_and_lists_pools(cluster: Cluste
 def test_top_and_explain_mark_spare_nodes_only_with_a_target_load(cluster: Cluster) -> None:
     older = cluster.content[node_path()][0]
     newer = an_object("node-0", "", status=older["status"])
-    older["metadata"]["creationTimestamp"], newer["metadata"]["creationTimestamp"] = "2026-01-01", "2026-01-02"
+    older["metadata"]["creationTimestamp"] = "2026-01-01"
+    newer["metadata"]["creationTimestamp"] = "2026-01-02"
     cluster.content |= {node_path(): [newer, older], pod_path(): [], pool_path(): []}
     cluster.content[sandbox_path("team", "box")] = an_object("box", spec=SPEC)
     assert "spare" not in (run("top") + run("explain box")).lower()
@@ -147,7 +151,8 @@ def test_dashboard_and_metrics_count_warm_pods_separately_from_sandboxes(cluster
 def test_cli_counts_a_warm_pod_only_once_if_a_sandbox_took_it_after_the_last_node_report(cluster: Cluster) -> None:
     claimed = cluster.content[pod_path()][0]["metadata"]
     claimed["ownerReferences"][0] |= {"kind": "Sandbox", "name": "box", "uid": "box"}
-    claimed["labels"][names.ATTEMPT_LABEL], claimed["annotations"][names.CLAIMED_ANNOTATION] = "box.1", claimed["uid"]
+    claimed["labels"][names.ATTEMPT_LABEL] = "box.1"
+    claimed["annotations"][names.CLAIMED_ANNOTATION] = claimed["uid"]
     snapshot = ClusterSnapshot(cluster)  # type: ignore[arg-type]
     asyncio.run(snapshot.refresh())
     assert snapshot.fleet.accept_report(a_report(sandboxes={"uid-of-python.1": a_size()}), snapshot.now_s)

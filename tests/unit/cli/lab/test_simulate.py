@@ -103,7 +103,9 @@ def test_simulate_command_can_disable_the_projection_of_cpu_usage_between_node_r
 def test_simulate_output_is_identical_for_the_same_seed() -> None:
     arguments = ("--scenario", "chaos", "--duration", "20", "--measure-after", "5", "--output", "json")
 
-    first, second, other = run(*arguments), run(*arguments), run(*arguments, "--seed", "1")
+    first = run(*arguments)
+    second = run(*arguments)
+    other = run(*arguments, "--seed", "1")
 
     assert first[0] == 0
     assert first == second != other

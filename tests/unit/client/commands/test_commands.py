@@ -176,7 +176,8 @@ async def test_exec_raises_sandbox_ended_instead_of_returning_137_if_the_command
             await process.wait()
 
     assert raised.value.reason == reason
-    kind, lacks = (SandboxNotRunning, "running container") if node.pod else (SandboxNotFound, "Pod")
+    kind = SandboxNotRunning if node.pod else SandboxNotFound
+    lacks = "running container" if node.pod else "Pod"
     with pytest.raises(kind, match=f"has no {lacks}: .*{message}"):
         await sandbox.exec(["true"])
 

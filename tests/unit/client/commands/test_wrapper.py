@@ -28,7 +28,8 @@ def is_alive(pid):
 
 @given(st.lists(st.sampled_from(PIECES)).map(b"".join), st.integers(1, 60))
 def test_exec_separates_command_output_from_its_start_and_end_markers_however_the_stream_is_split(output, size):
-    reader, stream = StreamReader("token"), b"warning" + START + output + END + b"from a background process"
+    reader = StreamReader("token")
+    stream = b"warning" + START + output + END + b"from a background process"
 
     pieces = [reader.feed(stream[start : start + size]) for start in range(0, len(stream), size)]
 

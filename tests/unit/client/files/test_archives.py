@@ -14,7 +14,10 @@ from sandberth import FileError
 from sandberth.client.files.archives import pack, unpack
 from tests.trees import describe, make_tree
 
-FILE, FOLDER, LINK, HARD = tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE
+FILE = tarfile.REGTYPE
+FOLDER = tarfile.DIRTYPE
+LINK = tarfile.SYMTYPE
+HARD = tarfile.LNKTYPE
 PATHS = st.sampled_from([".", "..", "./a", "./b", "./a/kept", "./a/..", "../kept", "./../kept", "ROOT", "ROOT/kept"])
 
 
@@ -22,14 +25,18 @@ def archive(*entries):
     content = b""
     for kind, name, link in entries:
         info = tarfile.TarInfo(name)
-        info.type, info.linkname, info.mode, info.size = kind, link, 0o6777, 512 * (kind == FILE)
+        info.type = kind
+        info.linkname = link
+        info.mode = 0o6777
+        info.size = 512 * (kind == FILE)
         content += info.tobuf(tarfile.GNU_FORMAT) + b"x" * info.size
     return content + bytes(1024)
 
 
 def test_folder_is_unchanged_after_packing_it_as_tar_and_unpacking_it_even_over_an_existing_copy(tmp_path):
     source = make_tree(tmp_path / "source")
-    packed, expected = b"".join(pack(source, ".")), describe(source)
+    packed = b"".join(pack(source, "."))
+    expected = describe(source)
 
     unpack(io.BytesIO(packed), tmp_path / "copy")
     assert describe(tmp_path / "copy") == expected

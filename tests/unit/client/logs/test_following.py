@@ -27,7 +27,8 @@ def a_pod(state="running", *, uid="p-1", restarts=0):
     return document({"metadata": metadata, "status": {"containerStatuses": [container]}})
 
 
-RUNNING, ENDED = a_pod(), a_pod("terminated")
+RUNNING = a_pod()
+ENDED = a_pod("terminated")
 
 
 @pytest.fixture(autouse=True)

@@ -19,7 +19,8 @@ def stamp(moment: datetime) -> bytes:
 
 def served(entries: list[Entry], since_time: str | None = None) -> bytes:
     """Return a log with timestamps as the kubelet serves it: only the first part of a line gets a timestamp."""
-    parts, is_new_line = [], True
+    parts = []
+    is_new_line = True
     for moment, content in entries:
         if since_time is None or moment >= datetime.fromisoformat(since_time):
             parts += [stamp(moment) * is_new_line, content]
@@ -38,7 +39,8 @@ def logs(draw: st.DrawFn) -> list[Entry]:
     # The container prints this fake timestamp. It lies before START, so it never equals a real timestamp of the log.
     lookalike = stamp(START - timedelta(microseconds=1))
     contents = st.sampled_from([b"\n", b"a\n", b"\xff\r\n", b"part", b"x" * 5000, lookalike + b"\n", lookalike])
-    entries, clock = [], START
+    entries = []
+    clock = START
     for content in draw(st.lists(contents, max_size=12)):
         clock += timedelta(milliseconds=draw(st.sampled_from([0, 0, 1, 999, 3000])))
         entries.append((clock - timedelta(milliseconds=draw(st.sampled_from([0, 0, 2]))), content))
@@ -50,7 +52,8 @@ def logs(draw: st.DrawFn) -> list[Entry]:
 def test_followed_log_delivers_every_byte_exactly_once_wherever_the_connection_breaks(
     entries, cuts, size, keeps_timestamps
 ):
-    position, output = LogPosition(keeps_timestamps=keeps_timestamps), b""
+    position = LogPosition(keeps_timestamps=keeps_timestamps)
+    output = b""
 
     for share in (*cuts, 1, 1):
         stream = served(entries, position.since_time)
@@ -69,7 +72,8 @@ def test_resumed_log_omits_a_line_from_before_the_requested_tail_even_if_all_tim
 
 
 def test_resumed_log_repeats_no_line_if_the_log_has_timestamps_that_are_out_of_order():
-    second, instant = timedelta(seconds=1), timedelta(milliseconds=1)
+    second = timedelta(seconds=1)
+    instant = timedelta(milliseconds=1)
     entries = [(START, b"long"), (START - instant, b"\n"), (START + second, b"a\n"), (START + second, b"b\n")]
     position = LogPosition(keeps_timestamps=False)
 

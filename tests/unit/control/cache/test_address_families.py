@@ -16,8 +16,10 @@ from sandberth.kube.names import Network
 from sandberth.kube.resources.network import NamespaceFacts, build_policy, decode_policy, policy_specs
 from sandberth.kube.resources.pods import convert_pod
 
-V4, V6 = "10.0.0.1", "fd00::1"
-ALL_V4, ALL_V6 = "0.0.0.0/0", "::/0"
+V4 = "10.0.0.1"
+V6 = "fd00::1"
+ALL_V4 = "0.0.0.0/0"
+ALL_V6 = "::/0"
 BOTH = policy_specs((4, 6))
 
 
@@ -25,7 +27,9 @@ class Replica:
     """A network controller whose namespace has the policies of a release that always wrote both families."""
 
     def __init__(self):
-        self.written, self._queued, self._versions = [], set(), count(1)
+        self.written = []
+        self._queued = set()
+        self._versions = count(1)
         self.state = State(Settings(), SimpleNamespace(client=None, write_network_policy=self._write), Metrics())
         self.controller = NetworkController(self.state)
         self.controller.queue.add_after = lambda namespace, _: self._queued.add(namespace)

@@ -27,7 +27,8 @@ def held_cpu(harness):
 
 
 async def test_pod_without_its_owner_reference_no_longer_belongs_to_the_sandbox_but_still_holds_capacity(harness):
-    pods, ledger = harness.state.stores.pods, harness.state.ledger
+    pods = harness.state.stores.pods
+    ledger = harness.state.ledger
     pods.observe(a_running_pod(node_name="node-a"))
     assert ledger.attempt("box-uid.1") is not None
 
@@ -38,7 +39,8 @@ async def test_pod_without_its_owner_reference_no_longer_belongs_to_the_sandbox_
 
 
 async def test_ordinary_pending_pod_holds_capacity_on_its_nominated_node_until_the_nomination_is_cleared(harness):
-    pods, unbound = harness.state.stores.pods, {"bound": False, "owner_uid": None, "attempt_id": None}
+    pods = harness.state.stores.pods
+    unbound = {"bound": False, "owner_uid": None, "attempt_id": None}
     pods.observe(a_pod(node_name="node-a", **unbound))
     assert held_cpu(harness) == 2000
 
@@ -58,7 +60,9 @@ async def test_unbound_pod_of_a_sandbox_holds_capacity_on_its_nominated_node_unt
 
 
 async def test_image_locality_assumes_that_a_node_keeps_an_image_for_a_limited_time_after_the_pod_ends(harness):
-    pods, images, image = harness.state.stores.pods, harness.state.fleet.images, full_name("busybox")
+    pods = harness.state.stores.pods
+    images = harness.state.fleet.images
+    image = full_name("busybox")
     pods.observe(a_failed_pod(node_name="node-a", node_uid="", images=(image,)))
     harness.now_s += 1000
 
@@ -72,7 +76,8 @@ async def test_image_locality_assumes_that_a_node_keeps_an_image_for_a_limited_t
 async def test_new_node_does_not_inherit_the_images_of_a_deleted_node_of_the_same_name(pod_goes):
     state = State(Settings(), None, Metrics())
     EventHandlers(state).connect()
-    image, stores = full_name("busybox"), state.stores
+    image = full_name("busybox")
+    stores = state.stores
     old, new = ({"metadata": {"name": "node-1", "uid": uid, "resourceVersion": uid}} for uid in "12")
     pod = a_running_pod(node_uid="", images=(image,))
     stores.observe_node(old)
@@ -129,7 +134,8 @@ async def test_pod_does_not_belong_to_a_sandbox_in_another_namespace_despite_its
 async def test_warm_pod_chosen_by_two_sandboxes_becomes_available_again_only_when_both_give_it_up():
     harness = PoolHarness()
     pod = await harness.add_ready_pod()
-    warm, pool = harness.state.warm, harness.state.stores.pools.get(POOL_UID)
+    warm = harness.state.warm
+    pool = harness.state.stores.pools.get(POOL_UID)
     warm.hold("first", pod.uid)
     warm.hold("second", pod.uid)
 

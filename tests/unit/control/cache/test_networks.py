@@ -55,7 +55,8 @@ def test_sandbox_may_choose_its_network_but_gets_at_least_the_isolation_that_the
 
 
 def test_network_isolated_pod_waits_until_its_network_policy_is_correct_and_has_had_time_to_take_effect():
-    clock, requested = [0.0], []
+    clock = [0.0]
+    requested = []
     networks = networks_with(now_s=lambda: clock[0])
     networks.request_policies = requested.append
 
@@ -69,7 +70,8 @@ def test_network_isolated_pod_waits_until_its_network_policy_is_correct_and_has_
 
 
 def test_network_isolated_pod_waits_if_its_namespace_is_terminating_or_network_policies_cannot_be_read():
-    terminating, blind = networks_with(is_terminating=True), networks_with()
+    terminating = networks_with(is_terminating=True)
+    blind = networks_with()
     blind.read_problem = lambda: "the list failed"
 
     for networks, words in ((terminating, "is being deleted"), (blind, "the list failed")):

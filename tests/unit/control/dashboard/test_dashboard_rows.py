@@ -99,7 +99,8 @@ def test_dashboard_clamps_node_quantities_that_exceed_64_bits() -> None:
 
 
 def test_dashboard_marks_a_node_as_stale_when_its_report_gets_old() -> None:
-    fleet, rows = a_fleet(), Rows()
+    fleet = a_fleet()
+    rows = Rows()
 
     fresh, late, stale = (rows.build(fleet, overcommit_percent=400, now_s=NOW_S + age)[0] for age in (10, 61, 201))
 
@@ -112,7 +113,8 @@ def test_dashboard_marks_a_node_as_stale_when_its_report_gets_old() -> None:
 
 
 def test_dashboard_recomputes_node_totals_only_when_the_node_changes(monkeypatch: pytest.MonkeyPatch) -> None:
-    fleet, rows = a_fleet(a_node("a"), a_node("b")), Rows()
+    fleet = a_fleet(a_node("a"), a_node("b"))
+    rows = Rows()
     summed: list[str] = []
     real = module._sums
 
@@ -133,7 +135,8 @@ def test_dashboard_recomputes_node_totals_only_when_the_node_changes(monkeypatch
 
 
 def test_dashboard_drops_a_deleted_node_from_its_rows_and_its_cache() -> None:
-    fleet, rows = a_fleet(a_node("a"), a_node("b")), Rows()
+    fleet = a_fleet(a_node("a"), a_node("b"))
+    rows = Rows()
     rows.build(fleet, overcommit_percent=400, now_s=NOW_S)
 
     fleet.forget_node("uid-of-a")

@@ -73,7 +73,8 @@ async def test_dashboard_content_security_policy_allows_only_its_own_script_and_
     http: aiohttp.ClientSession, url: Url
 ) -> None:
     async with http.get(url("/")) as answer:
-        page, headers = await answer.text(), answer.headers
+        page = await answer.text()
+        headers = answer.headers
 
     policy = dict(part.partition(" ")[::2] for part in headers["Content-Security-Policy"].split("; "))
     (script,) = re.findall(r"<script>(.*?)</script>", page, re.DOTALL)

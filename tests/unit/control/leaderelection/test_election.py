@@ -139,7 +139,8 @@ async def test_first_replica_creates_the_lease_and_becomes_leader(server: LeaseS
 
 
 async def test_second_replica_stays_on_standby_while_the_leader_renews_the_lease(server: LeaseServer) -> None:
-    one, two = Replica(server, "one"), Replica(server, "two")
+    one = Replica(server, "one")
+    two = Replica(server, "two")
 
     for _ in range(30):
         await one.run_steps(1)
@@ -166,7 +167,8 @@ async def test_standby_takes_over_an_expired_lease_and_keeps_its_other_fields(
 
 async def test_only_one_of_two_racing_replicas_acquires_the_lease(server: LeaseServer) -> None:
     server.hold("")
-    one, two = Replica(server, "one"), Replica(server, "two")
+    one = Replica(server, "one")
+    two = Replica(server, "two")
 
     await asyncio.gather(one.run_steps(1), two.run_steps(1))
 
@@ -252,7 +254,8 @@ async def test_standby_does_not_report_an_unreachable_api_server_as_a_leader_ele
 
 
 async def test_standby_acquires_a_released_lease_without_waiting_for_expiry(server: LeaseServer) -> None:
-    one, two = Replica(server, "one"), Replica(server, "two")
+    one = Replica(server, "one")
+    two = Replica(server, "two")
     await one.run_steps(1)
     await two.run_steps(1)
 

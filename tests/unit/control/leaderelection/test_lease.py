@@ -200,7 +200,8 @@ def test_hung_lease_renewal_leaves_time_for_a_retry_before_the_deadline(duration
 
 def test_standby_tries_to_take_the_lease_only_after_the_leaders_renewal_deadline_has_passed() -> None:
     """Leader and standby share a clock only so that the test can compare times. Neither reads the other's time."""
-    leader, standby = a_leader(at_s=100.0), a_candidate("other")
+    leader = a_leader(at_s=100.0)
+    standby = a_candidate("other")
     # The standby replica sees the renewed Lease 0.2 s after the leader sent the renewal.
     standby.record_read(a_record(1, "me"), 100.2)
 

@@ -36,7 +36,8 @@ def test_node_report_with_an_out_of_range_timestamp_is_still_accepted(time: str)
 def test_invalid_field_in_a_nodecapacity_spec_does_not_affect_its_other_fields_or_its_report(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    stores, spec = Stores(), {"overcommitPercent": "lots", "maxSandboxes": 3, "unschedulable": True}
+    stores = Stores()
+    spec = {"overcommitPercent": "lots", "maxSandboxes": 3, "unschedulable": True}
 
     stores.observe_capacity(a_capacity(spec=spec, status={"report": a_report()}))
 
@@ -64,7 +65,8 @@ def test_invalid_nodecapacity_is_logged_again_only_if_it_was_valid_in_between(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.WARNING)
-    stores, wrong = Stores(), {"maxStarting": -1}
+    stores = Stores()
+    wrong = {"maxStarting": -1}
 
     stores.observe_capacity(a_capacity(1, spec=wrong))
     stores.observe_capacity(a_capacity(1, spec=wrong))
@@ -86,7 +88,8 @@ async def test_rejected_node_report_counts_once_in_the_metrics_however_often_its
     state = Harness().state
     EventHandlers(state).connect()
     uid = state.fleet.by_name("node-a").facts.uid
-    first, corrected = a_report(nodeUID=uid), a_report(nodeUID=uid, sequence=3)
+    first = a_report(nodeUID=uid)
+    corrected = a_report(nodeUID=uid, sequence=3)
     wrong = corrected | fault
 
     for version, report in enumerate([first, wrong | {"sequence": 2}, wrong, wrong, wrong, corrected], 1):

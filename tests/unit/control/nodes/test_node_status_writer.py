@@ -14,8 +14,11 @@ class Cluster:
     """Simulates ten nodes with a fake clock that the test advances."""
 
     def __init__(self):
-        self.now_s, self.backlog, self.errors = 0.0, 0, []
-        self.outdated, self.writes = set(), Counter()
+        self.now_s = 0.0
+        self.backlog = 0
+        self.errors = []
+        self.outdated = set()
+        self.writes = Counter()
         state = State(Settings(), None, Metrics(), now_s=lambda: self.now_s)
         for number in range(10):
             state.fleet.observe_node(a_node(f"node-{number}"))
@@ -71,7 +74,8 @@ async def test_backlog_of_sandboxes_delays_nodecapacity_status_writes_by_at_most
 
 async def test_operator_retries_a_conflicting_nodecapacity_status_write_even_during_a_burst_of_sandboxes():
     cluster = Cluster()
-    cluster.backlog, cluster.errors = 100, [ApiError(409, "Conflict", "modified")]
+    cluster.backlog = 100
+    cluster.errors = [ApiError(409, "Conflict", "modified")]
 
     cluster.writer.mark_changed(cluster.uids[0])
     await cluster.run(2 * TICK_SECONDS, pods_on=cluster.uids * 3)

@@ -35,7 +35,8 @@ class PoolHarness(Harness):
     def __init__(self, start="AtOnce"):
         node = a_node(labels={"kubernetes.io/arch": "amd64"})
         super().__init__(a_fleet(node))
-        self.api.patch_pod, self.api.try_pod = self.patch_pod, self.try_pod
+        self.api.patch_pod = self.patch_pod
+        self.api.try_pod = self.try_pod
         self.api.delete_warm_pod = self.delete_warm_pod
         self.patch_error = None
         self.state.stores.sandboxes.subscribe(self.state.warm.apply_sandbox)
@@ -43,7 +44,8 @@ class PoolHarness(Harness):
         spec = {"ready": 1, "start": start, "template": {"spec": SPEC}}
         pool = SandboxPool.from_object({"metadata": metadata, "spec": spec})
         self.state.warm.apply_pool(None, pool)
-        self.cached, self.warm = self.state.warm.pools["team"]["pool"], slot_name(pool, 1)
+        self.cached = self.state.warm.pools["team"]["pool"]
+        self.warm = slot_name(pool, 1)
         pod = build_warm_pod(
             pool,
             1,

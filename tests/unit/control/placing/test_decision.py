@@ -170,7 +170,8 @@ def test_sandbox_with_contradictory_architectures_keeps_waiting_without_a_timer(
 
 
 def test_our_scheduler_gets_only_pods_that_need_it_and_have_no_rule_that_it_cannot_enforce():
-    ours, spread = Settings(scheduler_name="sandberth"), a_sandbox(topologySpreadConstraints=SPREAD)
+    ours = Settings(scheduler_name="sandberth")
+    spread = a_sandbox(topologySpreadConstraints=SPREAD)
     pinned = a_sandbox(placement={"preferredNode": "node-a"}, topologySpreadConstraints=SPREAD)
 
     assert action(spread, settings=ours).pod["spec"]["schedulerName"] == "sandberth"
@@ -250,7 +251,8 @@ MARKED = {"conditions": [{"type": "PodScheduled", "status": "False", "reason": "
 
 
 def an_unbound_pod(status=None, **admitted):
-    sandbox, cluster = a_sandbox(), ClusterInputs(a_fleet(), Parameters(), Settings(), Random(0), NOW_S)
+    sandbox = a_sandbox()
+    cluster = ClusterInputs(a_fleet(), Parameters(), Settings(), Random(0), NOW_S)
     pod = unbound_pod(sandbox, SandboxInputs(requirements=requirements_of(sandbox.spec)), cluster)
     return convert_pod(pod | {"spec": pod["spec"] | admitted, "status": status or {}})
 
@@ -289,7 +291,8 @@ def test_no_node_is_asked_for_while_the_pod_waits_for_a_gate_or_for_others_to_st
     gated = after_waiting(pod=an_unbound_pod(schedulingGates=[{"name": "example.com/queue"}]))
     assert (gated.reason, gated.mark) == (PlacedReason.SCHEDULING_GATED, None)
 
-    sandbox, fleet = a_sandbox(), a_fleet()
+    sandbox = a_sandbox()
+    fleet = a_fleet()
     fleet.set_settings(fleet.by_name("node-a").facts.uid, NodeSettings(max_starting=0))
     inputs = SandboxInputs(requirements=requirements_of(sandbox.spec), waited_seconds=2.0, may_bind=True)
     wait = decide(sandbox, inputs, ClusterInputs(fleet, Parameters(starting_cap=1), ASKING, Random(0), NOW_S))
@@ -297,7 +300,8 @@ def test_no_node_is_asked_for_while_the_pod_waits_for_a_gate_or_for_others_to_st
 
 
 def test_sandbox_that_fits_no_node_asks_for_one_although_the_nodes_also_have_too_many_starting():
-    sandbox, fleet = a_sandbox(), a_full_fleet()
+    sandbox = a_sandbox()
+    fleet = a_full_fleet()
     fleet.set_settings(fleet.by_name("node-a").facts.uid, NodeSettings(max_starting=0))
     inputs = SandboxInputs(requirements=requirements_of(sandbox.spec), waited_seconds=2.0, may_bind=True)
 

@@ -15,7 +15,9 @@ class PriorityClasses:
     """Answers list requests with `values`, or raises `error`."""
 
     def __init__(self):
-        self.values, self.error, self.requests = {"high": 100}, None, 0
+        self.values = {"high": 100}
+        self.error = None
+        self.requests = 0
 
     async def list(self, *_, **__):
         self.requests += 1

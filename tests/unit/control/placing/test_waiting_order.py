@@ -19,7 +19,10 @@ class LimitedApi(FakeApi):
 
     def __init__(self):
         super().__init__()
-        self.client, self.quota, self.created, self._rng = PriorityClasses(), 1000, [], Random(1)
+        self.client = PriorityClasses()
+        self.quota = 1000
+        self.created = []
+        self._rng = Random(1)
 
     async def get(self, path):
         for _ in range(self._rng.randrange(20)):
@@ -87,7 +90,8 @@ async def until(claim):
 @pytest.mark.parametrize("at_a_time", [1, 4])
 @pytest.mark.parametrize("sizes", [1, 3], ids=["one size", "three sizes"])
 async def test_room_goes_by_priority_then_to_namespaces_in_turn_and_then_to_the_oldest(sizes, at_a_time, restarts):
-    api, rng = LimitedApi(), Random(sizes)
+    api = LimitedApi()
+    rng = Random(sizes)
     expected = ["z-high", "y-9", "x-9", "z-9", "y-8", "x-8", "z-8", "y-7", "z-7", "z-6", "z-5"]
 
     async def open_up(leader, first_room):

@@ -59,7 +59,9 @@ def test_warm_pods_do_not_count_as_node_load_when_a_new_pod_is_placed():
 
 
 def test_burst_of_warm_pod_claims_balances_node_load_without_waiting_for_a_report():
-    fleet, claims, rng = fleet_with(a=8, b=4, c=4), Counter(), Random(1)
+    fleet = fleet_with(a=8, b=4, c=4)
+    claims = Counter()
+    rng = Random(1)
     hold(fleet, "c", pod_uid="busy", nominal=a_size(3_000))
 
     for _ in range(9):

@@ -51,7 +51,8 @@ async def test_operator_gives_up_claiming_a_warm_pod_if_patching_the_pod_fails_f
     async def delete_warm_pod(pod):
         return await harness.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version)
 
-    harness.api.patch_pod, harness.api.delete_warm_pod = patch_pod, delete_warm_pod
+    harness.api.patch_pod = patch_pod
+    harness.api.delete_warm_pod = delete_warm_pod
     name = add_warm_pod(harness)
     harness.set_pod_status(name, **READY)
     uid = harness.apply()
@@ -80,7 +81,8 @@ async def test_operator_gives_up_claiming_a_warm_pod_if_patching_the_pod_fails_f
 def test_pool_backs_off_from_creating_pods_after_five_nodes_reject_them_in_quick_succession(
     nodes, seconds_apart, backs_off
 ):
-    backoff, now_s = PoolBackoff(), 1000.0
+    backoff = PoolBackoff()
+    now_s = 1000.0
 
     for node in nodes:
         now_s += seconds_apart
@@ -91,7 +93,8 @@ def test_pool_backs_off_from_creating_pods_after_five_nodes_reject_them_in_quick
 
 
 async def test_max_age_of_a_slowly_starting_warm_pod_counts_from_when_it_became_ready():
-    harness, memory = Harness(), PoolMemory()
+    harness = Harness()
+    memory = PoolMemory()
     name = add_warm_pod(harness)
 
     def counts_after(seconds):

@@ -74,7 +74,8 @@ def test_concurrency_limiter_raises_its_limit_on_fast_responses_up_to_the_maximu
 
 
 def test_work_that_hangs_leaves_its_slots_to_other_tenants_up_to_three_times_the_limit(clock):
-    limiter, has_room = Limiter(4, clock=clock), []
+    limiter = Limiter(4, clock=clock)
+    has_room = []
 
     for tenant in "abc":
         begin(limiter, tenant, 4)

@@ -20,7 +20,9 @@ class EvictionHarness(Harness):
 
     def __init__(self):
         super().__init__()
-        self.evictions, self.error, self.lists = {}, None, 0
+        self.evictions = {}
+        self.error = None
+        self.lists = 0
         self.api.list_pod_events = self.list_pod_events
 
     async def list_pod_events(self, _namespace, reason):
@@ -151,7 +153,8 @@ async def test_request_to_list_eviction_events_is_retried_for_up_to_a_minute_if_
     await harness.exit_with_0(is_evicted=True)
     assert harness.outcome()[0] == "Running"
 
-    harness.now_s, harness.error = harness.now_s + seconds, error
+    harness.now_s = harness.now_s + seconds
+    harness.error = error
     await harness.step(uid)
 
     assert harness.outcome()[0] == phase

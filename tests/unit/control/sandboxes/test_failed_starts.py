@@ -40,7 +40,10 @@ class Cluster(Harness):
 
     def __init__(self, nodes="abcde"):
         super().__init__(a_fleet(*(a_node(name, allocatable=an_allocatable(memory_bytes=GIB)) for name in nodes)))
-        self.events, self.times, self.lists, self.error = {}, 1, 0, "no address"
+        self.events = {}
+        self.times = 1
+        self.lists = 0
+        self.error = "no address"
         self.api.list_pod_events = self.list_pod_events
         self.stuck_pods = StuckPods(self.state)
 
@@ -424,7 +427,8 @@ async def test_runtime_that_cannot_set_pods_up_counts_against_its_node_at_once()
 
 
 def test_node_is_blamed_if_only_init_containers_start_there():
-    cluster, init = Cluster("ab"), {"initContainerStatuses": exits("Completed", 0)["containerStatuses"]}
+    cluster = Cluster("ab")
+    init = {"initContainerStatuses": exits("Completed", 0)["containerStatuses"]}
 
     for name, node, outcome in (("x", "a", exits("StartError")), ("y", "a", exits("StartError")), ("z", "b", RUNS)):
         spec = {"nodeName": node, "containers": [{"name": "sandbox", "image": "busybox"}]}
@@ -438,7 +442,8 @@ def test_node_is_blamed_if_only_init_containers_start_there():
 async def test_image_without_a_variant_for_its_node_is_tried_on_another_architecture():
     cluster = Cluster()
     for name in "abcde":
-        architecture, cpu = ("amd64", 2_000) if name == "e" else ("arm64", 8_000)
+        architecture = "amd64" if name == "e" else "arm64"
+        cpu = 2_000 if name == "e" else 8_000
         cluster.state.fleet.observe_node(
             a_node(name, labels={"kubernetes.io/arch": architecture}, allocatable=an_allocatable(cpu))
         )

@@ -197,7 +197,8 @@ async def test_pod_timestamps_out_of_range_are_ignored(harness: Harness, time: s
         phase="Running", containerStatuses=[{"name": "main", "state": {"running": {"startedAt": time}}}]
     )
     await harness.step(uid)
-    phases, ended = [harness.status()["phase"]], {"exitCode": 0, "startedAt": time, "finishedAt": time}
+    phases = [harness.status()["phase"]]
+    ended = {"exitCode": 0, "startedAt": time, "finishedAt": time}
     harness.set_pod_status(phase="Succeeded", containerStatuses=[{"name": "main", "state": {"terminated": ended}}])
     await harness.step(uid)
     phases.append(harness.status()["phase"])

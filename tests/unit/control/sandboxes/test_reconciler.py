@@ -146,7 +146,8 @@ async def test_sandbox_whose_pod_was_rejected_is_not_retried_before_its_backoff_
 async def test_placing_a_sandbox_that_waited_for_quota_retries_the_next_waiting_sandbox_in_its_namespace(
     harness: Harness,
 ) -> None:
-    first, second = harness.apply("first"), harness.apply("second")
+    first = harness.apply("first")
+    second = harness.apply("second")
     harness.api.refusals = [OVER_QUOTA]
     await harness.step(first)
     await harness.step(second)
@@ -168,7 +169,8 @@ async def test_placing_a_sandbox_that_waited_for_quota_retries_the_next_waiting_
 async def test_deleting_the_first_sandbox_that_waits_for_quota_triggers_a_retry_of_the_next_one(
     harness: Harness,
 ) -> None:
-    first, second = harness.apply("first"), harness.apply("second")
+    first = harness.apply("first")
+    second = harness.apply("second")
     harness.api.refusals = [OVER_QUOTA]
     await harness.step(first)
     await harness.step(second)
@@ -419,7 +421,8 @@ async def test_finished_pod_frees_room_for_pending_sandboxes_even_if_the_respons
 
 
 async def test_sandbox_is_retried_later_if_no_node_can_mount_its_volume(harness: Harness) -> None:
-    claim, volume = {"spec": {"volumeName": "disk"}}, {"spec": {"nodeAffinity": {"required": ELSEWHERE}}}
+    claim = {"spec": {"volumeName": "disk"}}
+    volume = {"spec": {"nodeAffinity": {"required": ELSEWHERE}}}
     harness.api.objects |= {claim_path("team", "data"): claim, volume_path("disk"): volume}
     mounted = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}
     template = {"containers": [{"name": "main", "image": "busybox"}], "volumes": [mounted]}
@@ -509,7 +512,8 @@ async def test_pod_create_honours_the_retry_after_header_even_if_the_sandbox_is_
 async def test_sandbox_that_starts_quickly_needs_only_one_status_write(
     harness: Harness,
 ) -> None:
-    quick, slow = harness.apply("quick"), harness.apply("slow")
+    quick = harness.apply("quick")
+    slow = harness.apply("slow")
 
     await harness.reconciler.reconcile(quick)
     await harness.reconciler.reconcile(slow)
@@ -566,7 +570,8 @@ async def test_pod_start_problem_is_written_to_the_sandbox_status_without_delay(
 async def test_separate_lanes_reconcile_sandboxes_that_are_new_or_starting_or_running_or_deleted(
     harness: Harness,
 ) -> None:
-    uid, lanes = harness.apply(), []
+    uid = harness.apply()
+    lanes = []
 
     lanes.append(harness.reconciler._lane_of(uid))
     await harness.reconciler.reconcile(uid)

@@ -80,7 +80,8 @@ async def test_pending_sandbox_keeps_its_place_in_the_queue_when_its_shutdown_ti
     harness = Harness(a_fleet(node))
     whole = {"cpu": "1", "memory": str(node.allocatable.memory_bytes)}
     await harness.step(harness.apply(resources=whole))
-    first, second = harness.apply("first", resources=whole), harness.apply("second", resources=whole | {"cpu": cpu})
+    first = harness.apply("first", resources=whole)
+    second = harness.apply("second", resources=whole | {"cpu": cpu})
     await harness.step(first)
     await harness.step(second)
     for _ in range(2):

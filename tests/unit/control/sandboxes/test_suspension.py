@@ -74,7 +74,8 @@ async def test_late_event_for_the_old_pod_of_a_resumed_sandbox_does_not_change_t
     old = copy.deepcopy(harness.pod())
     harness.remove_pod()
     await change(harness, suspended=False, **edit)
-    other, status = another_leader(harness), harness.status()
+    other = another_leader(harness)
+    status = harness.status()
 
     other.deliver_pod_event(old)
     await other.step(UID, 3)
@@ -129,7 +130,8 @@ async def test_starting_sandbox_can_be_suspended_whether_its_pod_create_succeede
 
 
 async def test_time_that_a_sandbox_spends_suspended_does_not_count_as_waiting_time():
-    harness, later = Harness(), datetime(2099, 1, 1, tzinfo=UTC)
+    harness = Harness()
+    later = datetime(2099, 1, 1, tzinfo=UTC)
     await harness.step(harness.apply(resources=TOO_LARGE))
 
     await change(harness, suspended=True)

@@ -12,7 +12,8 @@ from tests.placing import choose
 
 
 def a_decision(name="pod", node="node-a"):
-    requirements, parameters = some_requirements(), Parameters()
+    requirements = some_requirements()
+    parameters = Parameters()
     choice = choose(a_fleet(a_node(node)), requirements, parameters=parameters, rng=Random(0), now_s=NOW_S)
     return Scored("team", name, choice, requirements, parameters, wall_s=0.0)
 
@@ -29,7 +30,8 @@ def test_scheduler_extender_remembers_the_latest_decision_for_a_pod_that_it_scor
 
 def test_scheduler_extender_forgets_its_oldest_decision_when_its_history_is_full(monkeypatch):
     monkeypatch.setattr(history_module, "_KEPT", 2)
-    history, uids = History(), ["first", "second", "third"]
+    history = History()
+    uids = ["first", "second", "third"]
 
     for uid in uids:
         history.add(uid, a_decision())
@@ -38,7 +40,8 @@ def test_scheduler_extender_forgets_its_oldest_decision_when_its_history_is_full
 
 
 def test_scheduler_extender_publishes_each_decision_to_the_dashboard_once_and_in_order():
-    history, log = History(), DecisionLog()
+    history = History()
+    log = DecisionLog()
     for name in ("first", "second"):
         history.add(f"uid-{name}", a_decision(name))
 

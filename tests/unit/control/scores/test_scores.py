@@ -149,7 +149,8 @@ def test_scheduler_extender_chooses_by_load_among_the_nodes_that_a_pod_prefers_m
 
 def test_scheduler_extender_scores_or_rejects_corrupt_requests_without_crashing(cluster):
     container = {"name": "main", "resources": {"requests": {"cpu": "1e3", "memory": "1Gi"}}}
-    valid, rng = body(a_pod(containers=[container], tolerations=[{"key": "soft"}])), Random(1)
+    valid = body(a_pod(containers=[container], tolerations=[{"key": "soft"}]))
+    rng = Random(1)
     pieces = [b"", b"-", b"9" * 400, b"null", b"[]", b"{}", b'"', b"\xff", b"\\ud800", b"e999"]
 
     for _ in range(5_000):

@@ -204,7 +204,8 @@ async def test_event_that_the_api_server_rejected_is_not_retried_immediately(cap
 async def test_new_leader_logs_no_failure_if_the_former_leader_already_created_the_same_kubernetes_event(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    one, other = Recorder(), Recorder()
+    one = Recorder()
+    other = Recorder()
     other.api = one.api
     one.record(case="version 7")
     await one.post()
@@ -216,7 +217,8 @@ async def test_new_leader_logs_no_failure_if_the_former_leader_already_created_t
 
 
 async def test_new_leader_updates_the_message_and_count_of_a_kubernetes_event_that_the_former_leader_created() -> None:
-    one, other = Recorder(), Recorder()
+    one = Recorder()
+    other = Recorder()
     other.api = one.api
     one.record()
     await one.post()
@@ -258,7 +260,8 @@ def with_zombies(harness: Harness) -> list[Node]:
 
 
 async def test_every_node_with_zombies_eventually_gets_exactly_one_event() -> None:
-    harness, api = Harness(a_fleet(*(a_node(f"node-{number}") for number in range(BURST + 3)))), EventApi()
+    harness = Harness(a_fleet(*(a_node(f"node-{number}") for number in range(BURST + 3))))
+    api = EventApi()
     nodes = with_zombies(harness)
     for _ in range(10):  # Checking a node for zombies many times must create only one Kubernetes Event.
         for node in nodes:
@@ -276,7 +279,8 @@ async def test_every_node_with_zombies_eventually_gets_exactly_one_event() -> No
 
 
 async def test_event_about_a_node_is_stored_in_the_default_namespace_and_refers_to_no_namespace() -> None:
-    harness, api = Harness(), EventApi()
+    harness = Harness()
+    api = EventApi()
     (node,) = with_zombies(harness)
 
     report_zombies(harness.state, node)

@@ -48,7 +48,8 @@ def documented() -> dict[str, set[str]]:
 
 
 async def test_metrics_docs_list_exactly_the_exported_metrics_and_labels(operator: Operator) -> None:
-    state, metrics = operator.state, operator.state.metrics
+    state = operator.state
+    metrics = operator.state.metrics
     state.fleet.observe_node(a_node())
     state.fleet.accept_report(a_report(used=a_size()), state.now_s())
     operator.sandboxes.queue.add("uid")
@@ -200,7 +201,9 @@ def test_sandbox_with_malformed_conditions_is_still_readable(conditions: Any) ->
 
 def test_phase_counts_follow_sandbox_creation_update_and_deletion() -> None:
     phase_counts = PhaseCounts(lambda: 0.0)
-    new, running, other = seen(), seen(version=2, phase="Running"), seen("2", phase="Running")
+    new = seen()
+    running = seen(version=2, phase="Running")
+    other = seen("2", phase="Running")
 
     phase_counts.apply(None, new)
     phase_counts.apply(new, running)

@@ -173,7 +173,8 @@ def test_sandbox_listed_by_three_node_reports_after_its_pod_ended_counts_as_a_zo
 
 
 def test_sandbox_listed_by_three_consecutive_node_reports_without_any_pod_counts_as_a_zombie(ledger: Ledger) -> None:
-    account, seen = ledger.account(NODE), []
+    account = ledger.account(NODE)
+    seen = []
 
     for number in range(1, 4):
         report(ledger, number, X)

@@ -155,7 +155,8 @@ def test_node_score_uses_projected_cpu_usage_only_if_its_flag_is_enabled() -> No
 
 
 def learned_fraction(*reports: Report) -> float:
-    usage, account = Usage(), Account(NODE, "node-a", an_allocatable())
+    usage = Usage()
+    account = Account(NODE, "node-a", an_allocatable())
     for report in reports:
         usage.measure(account, report, NOW_S)
     return usage.cpu.value()
@@ -188,7 +189,8 @@ def test_full_nodes_weigh_more_in_the_learned_cpu_usage_ratio_than_nearly_empty_
 
 
 def test_learned_cpu_usage_ratio_converges_to_the_value_in_recent_node_reports() -> None:
-    before, after = a_report_listing(200, "a.1"), a_report_listing(600, "a.1")
+    before = a_report_listing(200, "a.1")
+    after = a_report_listing(600, "a.1")
 
     values = [learned_fraction(*[before] * 100, *[after] * count) for count in (0, 1, 20, 300)]
 

@@ -47,7 +47,8 @@ def test_hard_taints_reject_a_node_and_prefer_no_schedule_taints_do_not(
 
 def test_node_with_several_taints_is_rejected_unless_every_taint_is_tolerated() -> None:
     node = a_node(taints=(GPU, Taint("team", "red", "NoExecute")))
-    one, both = Toleration("vendor/gpu", "Exists"), Toleration("team", "Equal", "red")
+    one = Toleration("vendor/gpu", "Exists")
+    both = Toleration("team", "Equal", "red")
 
     assert Constraints(tolerations=(one,)).rejection(node) is Rejection.TAINTED
     assert Constraints(tolerations=(one, both)).rejection(node) is None
@@ -108,7 +109,8 @@ def test_required_affinity_without_terms_matches_no_node() -> None:
 
 def test_affinity_matches_if_all_requirements_of_any_one_term_are_met() -> None:
     node = a_node(labels={"zone": "a", "disk": "ssd"})
-    zone, disk = Requirement("zone", "In", ("a",)), Requirement("disk", "In", ("hdd",))
+    zone = Requirement("zone", "In", ("a",))
+    disk = Requirement("disk", "In", ("hdd",))
 
     assert Constraints(affinity=(Term((zone, disk)),)).rejection(node) is Rejection.NODE_AFFINITY
     assert Constraints(affinity=(Term((disk,)), Term((zone,)))).rejection(node) is None
@@ -131,7 +133,8 @@ def test_match_fields_select_a_node_by_its_name(requirement: Requirement, matche
 
 
 def test_affinity_term_matches_only_if_both_its_expressions_and_its_fields_match() -> None:
-    name, zone = Requirement("metadata.name", "In", ("node-a",)), Requirement("zone", "Exists")
+    name = Requirement("metadata.name", "In", ("node-a",))
+    zone = Requirement("zone", "Exists")
 
     assert not Term((zone,), (name,)).matches(a_node("node-a"))
     assert Term((zone,), (name,)).matches(a_node("node-a", labels={"zone": ""}))

@@ -18,7 +18,9 @@ class Cluster:
     """Three nodes, a to c. Each Pod is created after the one before."""
 
     def __init__(self):
-        self.fleet, self.now_s, self._numbers = a_fleet(*map(a_node, "abc")), NOW_S, count(1000)
+        self.fleet = a_fleet(*map(a_node, "abc"))
+        self.now_s = NOW_S
+        self._numbers = count(1000)
 
     def pod(self, workload, namespace="team"):
         number = str(next(self._numbers))

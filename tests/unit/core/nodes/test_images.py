@@ -110,7 +110,8 @@ def test_new_node_with_the_name_of_a_deleted_node_has_no_images():
 
 def test_index_of_container_images_on_nodes_stays_bounded_as_images_come_and_go(monkeypatch):
     monkeypatch.setattr(module, "MOST_REMEMBERED", 10)
-    images, sizes = Images(), []
+    images = Images()
+    sizes = []
 
     for number in range(1000, 1200):
         image = f"app-{number}"

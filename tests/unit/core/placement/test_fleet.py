@@ -55,7 +55,8 @@ def test_sampling_only_some_nodes_leaves_every_node_available_for_later_samples(
 
 def test_every_order_of_nodes_is_equally_likely_in_uniform_sampling() -> None:
     """The limit 49.7 is the 0.1 % bound of a chi-square test with 23 degrees of freedom."""
-    node_set, rng = a_node_set(4), Random(20260715)
+    node_set = a_node_set(4)
+    rng = Random(20260715)
     rounds = 24_000
 
     seen = Counter(tuple(node.facts.name for node in node_set.draw(rng)) for _ in range(rounds))
@@ -67,7 +68,8 @@ def test_every_order_of_nodes_is_equally_likely_in_uniform_sampling() -> None:
 
 def test_every_node_is_equally_likely_to_be_among_the_first_three_sampled() -> None:
     """The limit 43.8 is the 0.1 % bound of a chi-square test with 19 degrees of freedom."""
-    node_set, rng = a_node_set(20), Random(7)
+    node_set = a_node_set(20)
+    rng = Random(7)
     rounds = 10_000
 
     seen: Counter[str] = Counter()

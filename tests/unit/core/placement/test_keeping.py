@@ -23,7 +23,10 @@ class FullCluster:
     def __init__(self, node_count=1):
         allocatable = an_allocatable(16_000, 64 * GIB, extended={"example.com/gpu": 1})
         self.fleet = a_fleet(*(a_node(f"n{number}", allocatable=allocatable) for number in range(node_count)))
-        self.kept, self.waiters, self.now_s, self.rng = KeptRoom(self.fleet), [], NOW_S, Random(1)
+        self.kept = KeptRoom(self.fleet)
+        self.waiters = []
+        self.now_s = NOW_S
+        self.rng = Random(1)
         self.running = {}
         for _ in range(4 * node_count):
             self.start(16)

@@ -201,7 +201,8 @@ def with_memory_in_use(used_gib):
 def test_node_short_of_measured_free_memory_is_chosen_last_unless_accounting_uses_only_node_reports(
     used_gib, mode, winner
 ):
-    fleet, parameters = with_memory_in_use(used_gib), replace(ALL, mode=mode)
+    fleet = with_memory_in_use(used_gib)
+    parameters = replace(ALL, mode=mode)
 
     among = choose_among(fleet, {"n0", "n1"}, needing(), usable=bool, parameters=parameters, rng=Random(), now_s=NOW_S)
 

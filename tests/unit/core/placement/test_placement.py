@@ -171,7 +171,9 @@ def test_ineligible_nodes_do_not_count_towards_the_number_of_nodes_that_placemen
 
 def test_tie_between_nodes_is_broken_uniformly_at_random() -> None:
     """The limit 18.5 is the 0.1 % bound of a chi-square test with 4 degrees of freedom."""
-    fleet, rng, rounds = a_fleet(*nodes(5)), Random(11), 5_000
+    fleet = a_fleet(*nodes(5))
+    rng = Random(11)
+    rounds = 5_000
 
     for parameters in (Parameters(3), Parameters(None)):
         wins = Counter(
@@ -183,7 +185,8 @@ def test_tie_between_nodes_is_broken_uniformly_at_random() -> None:
 
 def test_same_seed_chooses_the_same_sequence_of_nodes() -> None:
     def sequence() -> list[str | None]:
-        fleet, rng = a_fleet(*nodes(10)), Random(5)
+        fleet = a_fleet(*nodes(10))
+        rng = Random(5)
         return [
             chosen_name(place(fleet, f"s.{number}", some_requirements(), parameters=ALL, rng=rng, now_s=NOW_S))
             for number in range(30)
@@ -193,7 +196,8 @@ def test_same_seed_chooses_the_same_sequence_of_nodes() -> None:
 
 
 def test_placement_is_perfectly_even_when_all_nodes_are_compared() -> None:
-    fleet, rng = a_fleet(*nodes(10)), Random(0)
+    fleet = a_fleet(*nodes(10))
+    rng = Random(0)
 
     for number in range(100):
         place(fleet, f"s{number}.1", some_requirements(100, GIB // 8), parameters=ALL, rng=rng, now_s=NOW_S)
@@ -439,7 +443,8 @@ def test_sampler_that_cycles_through_all_nodes_does_not_flood_a_node_that_always
     fleet = a_fleet(*nodes(30))
     for number in range(1, 30):
         fleet.accept_report(a_report(f"uid-of-n{number}", 2, allocated=a_size(5_000)), NOW_S)
-    rng, chosen = Random(0), Counter[str]()
+    rng = Random(0)
+    chosen = Counter[str]()
 
     # Each placement samples the next two nodes of the cycle, so 300 placements go through all 30 nodes 20 times.
     for _ in range(300):
@@ -451,7 +456,8 @@ def test_sampler_that_cycles_through_all_nodes_does_not_flood_a_node_that_always
 
 
 def test_sampler_that_cycles_through_all_nodes_keeps_the_second_best_node_for_the_next_placement() -> None:
-    fleet, rng = a_fleet(*nodes(30)), Random(0)
+    fleet = a_fleet(*nodes(30))
+    rng = Random(0)
     parameters = Parameters(3, sampler=Sampler.DECK)
     runner_up = None
 
@@ -478,10 +484,8 @@ def test_pod_with_astronomically_large_requests_fills_only_its_own_node_and_leav
 
 @pytest.mark.parametrize("sampler", list(Sampler))
 def test_each_placement_counts_the_capacity_reserved_by_earlier_placements(sampler: Sampler) -> None:
-    fleet, parameters = (
-        a_fleet(a_node("n0"), a_node("n1")),
-        Parameters(2, mode=AccountingMode.RECONCILED, sampler=sampler),
-    )
+    fleet = a_fleet(a_node("n0"), a_node("n1"))
+    parameters = Parameters(2, mode=AccountingMode.RECONCILED, sampler=sampler)
 
     for number in range(6):
         place(fleet, f"box-{number}.1", some_requirements(), parameters=parameters, rng=Random(number), now_s=NOW_S)

@@ -37,7 +37,8 @@ def run(fleet, name, requirements, node="a", *, starting=False, warm=False, is_s
 def report(fleet, node="a", *, used_gib=0.0, used_cpu=0, complete=True, age=0, figures=None):
     account = fleet.by_name(node).account
     listed = {each.attempt_id: each.nominal for each in account.allocations.values() if each.attempt_id and complete}
-    used, sequence = None if used_gib is None else a_size(used_cpu, int(used_gib * GIB)), account.report.sequence + 1
+    used = None if used_gib is None else a_size(used_cpu, int(used_gib * GIB))
+    sequence = account.report.sequence + 1
     fields = {
         "allocated": account.held,
         "used": used,
@@ -62,7 +63,8 @@ def why_not(fleet, requirements=BURSTING, parameters=ON, now_s=NOW_S):
 
 def fill(fleet, requirements, parameters=ON, most=1000):
     """Place Sandboxes until one finds no node, and return their nodes' names in order."""
-    nodes, rng = [], Random(1)
+    nodes = []
+    rng = Random(1)
     while len(nodes) < most:
         attempt = f"new-{len(nodes)}-{rng.random()}"
         chosen = place(fleet, attempt, requirements, parameters=parameters, rng=rng, now_s=NOW_S).chosen
@@ -240,7 +242,8 @@ def test_warm_pods_give_way_above_the_ceiling_only_if_their_limits_make_it_apply
 
 @pytest.mark.parametrize("target_load_percent", [0, 50])
 def test_node_with_load_that_no_request_shows_is_used_only_when_the_others_are_full(target_load_percent):
-    fleet, sandbox = fleet_of("a", "b", "c"), some_requirements(1_000, 1, divides_cpu=True)
+    fleet = fleet_of("a", "b", "c")
+    sandbox = some_requirements(1_000, 1, divides_cpu=True)
     run(fleet, "first", sandbox, "b")
     report(fleet, "b", used_cpu=1_000)
     report(fleet, "c")
@@ -260,7 +263,8 @@ def test_node_with_load_that_no_request_shows_is_used_only_when_the_others_are_f
     ],
 )
 def test_busy_node_loses_to_one_with_a_higher_score(used_cpu, mode, winner):
-    fleet, parameters = fleet_of("a", "b"), replace(ON, mode=mode)
+    fleet = fleet_of("a", "b")
+    parameters = replace(ON, mode=mode)
     for node, cpu in {"a": 8_000, "b": 24_000}.items():
         run(fleet, node, some_requirements(cpu, GIB, requests=Requests(100)), node)
     report(fleet, "a", used_cpu=used_cpu)

@@ -25,7 +25,8 @@ def count_samples(node_set: NodeSet[Node], count: int, size: int, rng: Random) -
 
 @pytest.mark.parametrize("count", [1, 2, 17])
 def test_shuffling_sampler_yields_every_node_once_if_iterated_to_the_end(count: int) -> None:
-    node_set, rng = a_fleet_of(*range(1_000, 1_000 * (count + 1), 1_000)).schedulable, Random(0)
+    node_set = a_fleet_of(*range(1_000, 1_000 * (count + 1), 1_000)).schedulable
+    rng = Random(0)
 
     for _ in range(20):
         assert sorted(sample(node_set, 99, rng)) == sorted(f"n{number}" for number in range(count))
@@ -38,7 +39,9 @@ def test_shuffling_sampler_draws_nothing_from_an_empty_node_set() -> None:
 @pytest.mark.parametrize(("count", "size"), [(10, 3), (10, 1), (12, 3), (7, 5), (100, 3), (5, 4)])
 def test_shuffling_sampler_draws_nodes_of_equal_size_equally_often(count: int, size: int) -> None:
     """Nodes are sampled equally often after each full pass. Within a pass their counts differ by at most two."""
-    node_set, rng, seen = a_fleet_of(*[8_000] * count).schedulable, Random(1), Counter[str]()
+    node_set = a_fleet_of(*[8_000] * count).schedulable
+    rng = Random(1)
+    seen = Counter[str]()
 
     for _ in range(20):
         for _ in range(count):
@@ -49,7 +52,9 @@ def test_shuffling_sampler_draws_nodes_of_equal_size_equally_often(count: int, s
 
 def test_every_order_of_equally_sized_nodes_is_equally_likely_with_the_shuffling_sampler() -> None:
     """The limit 49.7 is the 0.1 % bound of a chi-square test with 23 degrees of freedom."""
-    node_set, rng, rounds = a_fleet_of(*[8_000] * 4).schedulable, Random(20260715), 24_000
+    node_set = a_fleet_of(*[8_000] * 4).schedulable
+    rng = Random(20260715)
+    rounds = 24_000
 
     seen = Counter(tuple(sample(node_set, 4, rng)) for _ in range(rounds))
 
@@ -58,7 +63,8 @@ def test_every_order_of_equally_sized_nodes_is_equally_likely_with_the_shuffling
 
 
 def test_shuffling_sampler_draws_nodes_in_proportion_to_their_cpu() -> None:
-    node_set, rng = a_fleet_of(*[48_000, 96_000, 192_000] * 10).schedulable, Random(2)
+    node_set = a_fleet_of(*[48_000, 96_000, 192_000] * 10).schedulable
+    rng = Random(2)
 
     # The smallest nodes should be drawn 300 times each, and nodes with 2 or 4 times their CPU 2 or 4 times as often.
     seen = count_samples(node_set, 7_000, 3, rng)
@@ -68,7 +74,8 @@ def test_shuffling_sampler_draws_nodes_in_proportion_to_their_cpu() -> None:
 
 
 def test_shuffling_sampler_draws_nodes_in_proportion_to_their_cpu_even_if_the_ratio_is_not_a_whole_number() -> None:
-    node_set, rng = a_fleet_of(*[48_000, 64_000] * 5).schedulable, Random(3)
+    node_set = a_fleet_of(*[48_000, 64_000] * 5).schedulable
+    rng = Random(3)
 
     seen = count_samples(node_set, 10_000, 1, rng)
 
@@ -77,7 +84,8 @@ def test_shuffling_sampler_draws_nodes_in_proportion_to_their_cpu_even_if_the_ra
 
 
 def test_shuffling_sampler_keeps_drawing_nodes_in_proportion_to_their_cpu_if_one_node_is_tiny() -> None:
-    node_set, rng = a_fleet_of(1, *[48_000, 96_000, 192_000] * 10).schedulable, Random(4)
+    node_set = a_fleet_of(1, *[48_000, 96_000, 192_000] * 10).schedulable
+    rng = Random(4)
 
     seen = count_samples(node_set, 20_000, 1, rng)
 
@@ -88,7 +96,8 @@ def test_shuffling_sampler_keeps_drawing_nodes_in_proportion_to_their_cpu_if_one
 
 
 def test_shuffling_sampler_draws_a_large_node_in_proportion_to_its_cpu_but_never_twice_in_one_sample() -> None:
-    node_set, rng = a_fleet_of(1_000, 1_000, 4_000).schedulable, Random(5)
+    node_set = a_fleet_of(1_000, 1_000, 4_000).schedulable
+    rng = Random(5)
 
     for _ in range(500):
         assert len(set(sample(node_set, 2, rng))) == 2
@@ -96,7 +105,8 @@ def test_shuffling_sampler_draws_a_large_node_in_proportion_to_its_cpu_but_never
 
 
 def test_shuffling_sampler_skips_removed_nodes_and_includes_new_ones_in_the_next_pass() -> None:
-    fleet, rng = a_fleet_of(*[8_000] * 10), Random(6)
+    fleet = a_fleet_of(*[8_000] * 10)
+    rng = Random(6)
     sample(fleet.schedulable, 2, rng)
 
     fleet.observe_node(a_node("n3", cordoned=True))
@@ -111,7 +121,8 @@ def test_shuffling_sampler_skips_removed_nodes_and_includes_new_ones_in_the_next
 
 
 def test_shuffling_sampler_draws_every_node_before_repeating_one_even_if_nodes_are_cordoned_and_uncordoned() -> None:
-    fleet, rng = a_fleet_of(*[8_000] * 10), Random(7)
+    fleet = a_fleet_of(*[8_000] * 10)
+    rng = Random(7)
     first = sample(fleet.schedulable, 1, rng)
     for name in (f"n{number}" for number in range(10)):
         fleet.observe_node(a_node(name, cordoned=True))
@@ -124,7 +135,8 @@ def test_shuffling_sampler_draws_every_node_before_repeating_one_even_if_nodes_a
 
 def test_search_with_the_shuffling_sampler_always_reaches_a_given_node_without_drawing_any_node_twice() -> None:
     """If a node was already used up in the current pass, the sampler finds it in the next pass."""
-    node_set, rng = a_fleet_of(*[8_000, 24_000] * 25).schedulable, Random(8)
+    node_set = a_fleet_of(*[8_000, 24_000] * 25).schedulable
+    rng = Random(8)
     for _ in range(200):
         sampled = []
         for node in node_set.deal(rng):
@@ -138,7 +150,8 @@ def test_search_with_the_shuffling_sampler_always_reaches_a_given_node_without_d
 
 def test_shuffling_sampler_draws_the_same_sequence_of_nodes_for_the_same_seed() -> None:
     def sequence(seed: int) -> list[list[str]]:
-        node_set, rng = a_fleet_of(1_000, 2_000, 3_500, 500, 1_000).schedulable, Random(seed)
+        node_set = a_fleet_of(1_000, 2_000, 3_500, 500, 1_000).schedulable
+        rng = Random(seed)
         return [sample(node_set, 2, rng) for _ in range(50)]
 
     assert sequence(9) == sequence(9)
@@ -146,7 +159,8 @@ def test_shuffling_sampler_draws_the_same_sequence_of_nodes_for_the_same_seed() 
 
 
 def test_node_sampler_setting_selects_between_drawing_in_shuffled_passes_and_drawing_independently() -> None:
-    node_set, rng = a_fleet_of(*[8_000] * 30).schedulable, Random(11)
+    node_set = a_fleet_of(*[8_000] * 30).schedulable
+    rng = Random(11)
 
     dealt = Counter(next(node_set.sample(Sampler.DECK, rng)).facts.name for _ in range(30))
     drawn = Counter(next(node_set.sample(Sampler.UNIFORM, rng)).facts.name for _ in range(30))
@@ -159,7 +173,8 @@ def test_node_sampler_setting_selects_between_drawing_in_shuffled_passes_and_dra
 
 
 def test_shuffling_sampler_carries_the_second_best_node_over_to_the_next_sample_but_not_to_later_ones() -> None:
-    fleet, rng = a_fleet_of(*[8_000] * 10), Random(9)
+    fleet = a_fleet_of(*[8_000] * 10)
+    rng = Random(9)
 
     fleet.schedulable.remember(fleet.nodes["uid-of-n7"], 3)
 
@@ -181,7 +196,8 @@ def test_placement_that_compares_fewer_than_three_nodes_reuses_no_candidate_from
 
 
 def test_shuffling_sampler_does_not_carry_a_cordoned_node_over_from_one_sample_to_the_next() -> None:
-    fleet, rng = a_fleet_of(*[8_000] * 4), Random(10)
+    fleet = a_fleet_of(*[8_000] * 4)
+    rng = Random(10)
     fleet.schedulable.remember(fleet.nodes["uid-of-n1"], 3)
 
     fleet.observe_node(a_node("n1", cordoned=True))
@@ -191,7 +207,8 @@ def test_shuffling_sampler_does_not_carry_a_cordoned_node_over_from_one_sample_t
 
 def test_shuffling_sampler_draws_nodes_equally_often_not_counting_those_kept_from_the_previous_sample() -> None:
     """A pass over twelve nodes lasts six placements, each of which samples two new nodes and the last runner-up."""
-    fleet, rng = a_fleet_of(*[8_000] * 12), Random(11)
+    fleet = a_fleet_of(*[8_000] * 12)
+    rng = Random(11)
     new: Counter[str] = Counter()
 
     for _ in range(60):

@@ -45,7 +45,8 @@ def test_nodes_with_equal_cpus_fill_in_proportion_to_their_memory():
 
 @pytest.mark.parametrize("requirements", [BURSTING, some_requirements(4_000, divides_cpu=True)], ids=["memory", "CPU"])
 def test_node_that_is_smaller_than_the_sandbox_is_used_last_even_if_it_is_the_oldest(requirements):
-    small, large = an_allocatable(2_000, 4 * GIB, pods=2), an_allocatable(pods=3)
+    small = an_allocatable(2_000, 4 * GIB, pods=2)
+    large = an_allocatable(pods=3)
     fleet = a_fleet(a_node("a", allocatable=small), a_node("b", allocatable=large))
 
     assert fill(fleet, requirements, replace(SCORED, target_load_percent=75)) == [*"bbbaa"]
@@ -60,7 +61,8 @@ def test_node_that_is_being_removed_counts_as_cordoned_whatever_is_tolerated(key
 
 
 def test_search_for_a_node_that_is_not_busy_is_limited():
-    names, checked = [str(number) for number in range(300)], []
+    names = [str(number) for number in range(300)]
+    checked = []
     fleet = fleet_of(*names)
     for name in names:
         report(fleet, name, used_cpu=8_000)

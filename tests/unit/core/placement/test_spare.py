@@ -120,7 +120,8 @@ def test_node_counts_with_its_own_size_and_settings():
 
 
 def test_nodes_that_run_out_of_different_resources_each_count_with_their_scarcest():
-    little_memory, little_cpu = an_allocatable(64_000, 8 * GIB), an_allocatable(8_000, 256 * GIB)
+    little_memory = an_allocatable(64_000, 8 * GIB)
+    little_cpu = an_allocatable(8_000, 256 * GIB)
     fleet = a_fleet(*nodes("a", allocatable=little_memory), *nodes("b", allocatable=little_cpu), *nodes("cd"))
     run(fleet, a=6, b=6)
 

@@ -113,7 +113,8 @@ def test_bench_deletes_its_namespace_after_a_failed_setup_only_if_it_created_the
     failure: BaseException | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(namespaces, "_TIMEOUT_SECONDS", 0)
-    new, old = FakeClient(None), FakeClient(THERE)
+    new = FakeClient(None)
+    old = FakeClient(THERE)
     for client in (new, old):
         client.answers[ACCOUNT] = [failure]
         with pytest.raises((ApiError, asyncio.CancelledError, ClusterError)):

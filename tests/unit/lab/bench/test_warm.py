@@ -18,7 +18,8 @@ def test_bench_reports_the_api_writes_per_warm_start_only_if_every_sandbox_start
     refill = {("POST", "pods"): 2, ("PATCH", "pods/status"): 2, ("PATCH", "sandboxpools/status"): 1}
     start = Reading(requests=Counter({("PATCH", "pods"): 10}))
     end = Reading(requests=Counter({("PUT", "sandboxes/status"): 2, ("PATCH", "pods"): 14, **refill}))
-    records, readings = [a_record(warm=True), a_record("b", warm=warm)], Readings(start, start, start, end)
+    records = [a_record(warm=True), a_record("b", warm=warm)]
+    readings = Readings(start, start, start, end)
 
     figures = summarize(a_run(records, readings=readings, has_pool=True, of_sandboxes=of_sandboxes))
 

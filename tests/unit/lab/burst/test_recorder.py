@@ -118,7 +118,8 @@ def test_bench_matches_a_pod_with_an_unknown_owner_to_a_benchmarked_object_by_na
 def test_bench_prefers_the_longest_name_prefix_when_it_matches_a_pod_to_a_benchmarked_object(
     recorder: Recorder,
 ) -> None:
-    short, long = created(recorder, "a", "1"), created(recorder, "a-b", "2")
+    short = created(recorder, "a", "1")
+    long = created(recorder, "a-b", "2")
 
     recorder.pod_seen(a_pod("a-b-x"))
 
@@ -140,7 +141,8 @@ def test_bench_records_no_timings_for_pods_and_objects_that_it_did_not_create(re
 def test_bench_flags_two_simultaneous_pods_of_one_object_as_duplicates_but_not_two_successive_pods(
     recorder: Recorder,
 ) -> None:
-    doubled, replaced = created(recorder, "a", "1"), created(recorder, "b", "2")
+    doubled = created(recorder, "a", "1")
+    replaced = created(recorder, "b", "2")
 
     recorder.pod_seen(a_pod("a", "p1"))
     recorder.pod_seen(a_pod("a", "p2"))
@@ -155,7 +157,8 @@ def test_bench_flags_two_simultaneous_pods_of_one_object_as_duplicates_but_not_t
 def test_bench_records_an_object_as_gone_once_both_it_and_its_pod_are_deleted_in_either_order(
     recorder: Recorder, clock: Clock
 ) -> None:
-    first, second = created(recorder, "a", "1"), created(recorder, "b", "2")
+    first = created(recorder, "a", "1")
+    second = created(recorder, "b", "2")
     recorder.pod_seen(a_pod("a", "p1"))
     recorder.pod_seen(a_pod("b", "p2"))
 

@@ -89,7 +89,8 @@ def test_docker_shim_for_kind_does_not_change_the_arguments_of_docker_inspect(tm
 def test_kind_runs_docker_through_a_shim_only_if_the_host_denies_privileged_containers(
     tmp_path: Path,
 ) -> None:
-    able, unable = tmp_path / "able", tmp_path / "unable"
+    able = tmp_path / "able"
+    unable = tmp_path / "unable"
     for folder in (able, unable):
         folder.mkdir()
     denied = "echo 'docker: runc: unable to apply caps: operation not permitted' >&2; exit 126"
@@ -129,7 +130,8 @@ def test_unrelated_docker_error_is_not_mistaken_for_a_ban_on_privileged_containe
 
 
 def test_image_archive_for_kind_has_a_correct_and_reproducible_manifest(tmp_path: Path) -> None:
-    program, below = tmp_path / "pause", tmp_path / "below.tar"
+    program = tmp_path / "pause"
+    below = tmp_path / "below.tar"
     program.write_bytes(b"program")
     with tarfile.open(below, "w"):
         pass
@@ -195,7 +197,8 @@ def test_kind_cluster_uses_the_official_images_if_they_can_be_pulled(tmp_path):
 
 
 def test_on_cgroup_v1_only_a_node_image_whose_kubelet_accepts_it_is_used(tmp_path):
-    docker, older = a_docker(tmp_path, "echo 1"), "kindest/node:v1.34.0"
+    docker = a_docker(tmp_path, "echo 1")
+    older = "kindest/node:v1.34.0"
 
     assert nodeimage.ensure_node_image(docker, nodeimage.AUTO, QuietProgress()) == nodebuilder.own_image_name()
     assert nodeimage.ensure_node_image(docker, older, QuietProgress()) == older
@@ -346,7 +349,9 @@ def settings(system: Path) -> list[str]:
 def test_hosts_original_sysctls_are_restored_even_after_a_second_kind_cluster_was_started(
     tmp_path: Path, system: Path
 ) -> None:
-    note, modules, docker = tmp_path / "note.json", tmp_path / "modules", a_docker(tmp_path, "exit 1")
+    note = tmp_path / "note.json"
+    modules = tmp_path / "modules"
+    docker = a_docker(tmp_path, "exit 1")
     hostsettings.remember(note, system, modules)
     for name, value in hostsettings.SETTINGS.items():
         # Simulate kind nodes, which change these sysctls of the host when they start.
@@ -366,7 +371,9 @@ def test_hosts_original_sysctls_are_restored_even_after_a_second_kind_cluster_wa
 def test_repeated_backup_of_the_hosts_sysctls_adds_new_entries_and_keeps_the_old_values(
     tmp_path: Path, system: Path
 ) -> None:
-    note, modules, docker = tmp_path / "note.json", tmp_path / "modules", a_docker(tmp_path, "exit 1")
+    note = tmp_path / "note.json"
+    modules = tmp_path / "modules"
+    docker = a_docker(tmp_path, "exit 1")
     hostsettings.remember(note, system, modules)
     noted = json.loads(note.read_text())
     del noted["settings"]["fs/inotify/max_user_instances"]
@@ -382,7 +389,9 @@ def test_repeated_backup_of_the_hosts_sysctls_adds_new_entries_and_keeps_the_old
 def test_kind_setup_raises_a_low_inotify_limit_of_the_host_until_cleanup(
     tmp_path: Path, system: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    note, docker, progress = tmp_path / "note.json", a_docker(tmp_path, "exit 1"), PlainProgress(sys.stdout)
+    note = tmp_path / "note.json"
+    docker = a_docker(tmp_path, "exit 1")
+    progress = PlainProgress(sys.stdout)
     hostsettings.remember(note, system, tmp_path)
 
     hostsettings.raise_limits(docker, "image", progress, system)
@@ -407,7 +416,8 @@ def test_kind_setup_leaves_the_hosts_inotify_limit_alone_if_it_is_high_enough(tm
 def test_restoring_host_settings_keeps_a_sysctl_that_another_program_changed_meanwhile(
     tmp_path: Path, system: Path
 ) -> None:
-    note, docker = tmp_path / "note.json", a_docker(tmp_path, "exit 1")
+    note = tmp_path / "note.json"
+    docker = a_docker(tmp_path, "exit 1")
     hostsettings.remember(note, system, tmp_path)
     (system / "kernel/panic").write_text("10\n")  # A kubelet sets `kernel.panic` to 10 when it starts.
     (system / "fs/inotify/max_user_instances").write_text("8192\n")

@@ -216,7 +216,8 @@ def test_generated_certificates_pass_strict_x509_verification(tmp_path: Path) ->
     server.load_cert_chain(tmp_path / "pki" / "server.crt", tmp_path / "pki" / "server.key")
     client = ssl.create_default_context(cafile=tmp_path / "pki" / "ca.crt")
     client.verify_flags |= ssl.VERIFY_X509_STRICT
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     server_end = server.wrap_bio(to_server, to_client, server_side=True)
     client_end = client.wrap_bio(to_client, to_server, server_hostname="127.0.0.1")
     for end in (client_end, server_end, client_end):

@@ -26,7 +26,8 @@ def channel(tmp_path, monkeypatch):
     folder.mkdir(parents=True)
     with tarfile.open(folder / FILE, "w:bz2") as archive:
         entry = tarfile.TarInfo("bin/etcd")
-        entry.size, entry.mode = 7, 0o755
+        entry.size = 7
+        entry.mode = 0o755
         archive.addfile(entry, io.BytesIO(b"program"))
     handler = partial(SimpleHTTPRequestHandler, directory=str(folder.parent))
     monkeypatch.setattr(SimpleHTTPRequestHandler, "log_message", lambda *_: None)

@@ -35,7 +35,9 @@ class Machine:
     """Runs the commands with programs that exist only as entries of `alive`."""
 
     def __init__(self, folder, monkeypatch):
-        self.alive, self.work, self._folder = set(), AsyncMock(return_value=Surroundings()), folder
+        self.alive = set()
+        self.work = AsyncMock(return_value=Surroundings())
+        self._folder = folder
         self.signal_at_start = None
         self._pids = itertools.count(1)
         monkeypatch.setenv("XDG_CACHE_HOME", str(folder))

@@ -39,7 +39,8 @@ def test_local_cluster_finds_the_manifests_folder_with_its_kustomize_overlay_in_
 
 
 def test_search_for_crds_and_manifests_skips_a_folder_that_does_not_have_both(tmp_path: Path) -> None:
-    half, whole = tmp_path / "half", tmp_path / "whole"
+    half = tmp_path / "half"
+    whole = tmp_path / "whole"
     for folder in (half / "crds", whole / "crds", whole / "manifests"):
         folder.mkdir(parents=True)
 

@@ -54,7 +54,8 @@ def test_sampled_duration_is_not_negative_for_extreme_random_numbers(text: str, 
 
 @pytest.mark.parametrize("text", ["2", "1-3", "exp:2", "lognormal:2,0.5"])
 def test_mean_of_a_time_distribution_matches_the_average_of_its_samples(text: str) -> None:
-    times, rng = parse_times(text), Random(0)
+    times = parse_times(text)
+    rng = Random(0)
 
     drawn = math.fsum(times.draw(rng) for _ in range(40_000)) / 40_000 / 1e6
 
@@ -63,7 +64,8 @@ def test_mean_of_a_time_distribution_matches_the_average_of_its_samples(text: st
 
 @pytest.mark.parametrize("text", ["2", "1-3", "exp:2", "lognormal:2,0.5"])
 def test_drawing_a_simulated_duration_consumes_exactly_one_random_number(text: str) -> None:
-    one, other = Random(0), Random(0)
+    one = Random(0)
+    other = Random(0)
 
     parse_times(text).draw(one)
     other.random()

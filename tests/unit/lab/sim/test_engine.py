@@ -99,7 +99,8 @@ def test_accounting_by_sandbox_id_never_underestimates_load_even_if_nodes_fail_o
 
 
 def test_simulated_operator_overestimates_node_load_more_if_it_does_not_watch_for_sandbox_exits() -> None:
-    seen, unseen = run(CHURN), run(replace(CHURN, exit_watch_delay=None))
+    seen = run(CHURN)
+    unseen = run(replace(CHURN, exit_watch_delay=None))
 
     assert unseen.tally.overcount_max > seen.tally.overcount_max
 

@@ -81,14 +81,17 @@ def test_simulated_burst_of_ten_sandboxes_in_groups_of_four_ends_with_a_group_of
 
 def test_simulated_operator_learns_of_an_image_when_a_pod_runs_it_and_of_its_size_from_the_node_status():
     settings = replace(ONE_POD, pull_seconds=50)
-    world, image = started_world(settings), next(requests(settings, 0)).image
-    images, known = world.replicas[0].fleet.images, []
+    world = started_world(settings)
+    image = next(requests(settings, 0)).image
+    images = world.replicas[0].fleet.images
+    known = []
 
     for seconds in (50.1, 50.3, 69, 71):
         run_until(world, seconds)
         known.append((images.presence("node-0", image, seconds), images.size_bytes(image)))
 
-    pulling, present = Presence.PULLING, Presence.PRESENT
+    pulling = Presence.PULLING
+    present = Presence.PRESENT
     assert known == [(pulling, None), (present, None), (present, None), (present, 2 * 10**9)]
 
 

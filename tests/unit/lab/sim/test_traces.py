@@ -10,7 +10,8 @@ from sandberth.lab.sim.traces import MAX_FILE_MIB, generate_traces, read_traces
 def test_generated_traces_have_the_figures_of_the_study(seed):
     traces = generate_traces(Random(seed))
 
-    seconds, peaks = list(map(len, traces)), list(map(max, traces))
+    seconds = list(map(len, traces))
+    peaks = list(map(max, traces))
     assert (median(seconds), max(seconds)) == (pytest.approx(323, abs=2), 2544)
     assert sum(map(sum, traces)) / sum(seconds) == pytest.approx(208, rel=0.03)
     assert (median(peaks), max(peaks)) == (pytest.approx(273, abs=2), 1980)

@@ -17,7 +17,8 @@ _VIRTUAL_NODE_LABELS = {("eks.amazonaws.com/compute-type", "fargate"), ("type", 
 
 
 def check_coverage(installation: Installation, now: datetime) -> Iterator[Finding]:
-    nodes, capacities = installation.nodes, installation.capacities
+    nodes = installation.nodes
+    capacities = installation.capacities
     if isinstance(nodes, Unread):
         yield skipped(_CHECK, nodes)
         return
@@ -53,7 +54,9 @@ def _is_virtual(node: Object) -> bool:
 
 
 def check_zombies(installation: Installation) -> Iterator[Finding]:
-    check, capacities, sandboxes = "left running", installation.capacities, installation.sandboxes
+    check = "left running"
+    capacities = installation.capacities
+    sandboxes = installation.sandboxes
     if isinstance(capacities, Unread) or isinstance(sandboxes, Unread):
         # Skip this check, because other checks already report that NodeCapacities or Sandboxes could not be read.
         return

@@ -24,7 +24,8 @@ _EXCLUDE = f"add {{key: {names.NETWORK_LABEL}, operator: DoesNotExist}} to match
 def check_network(installation: Installation) -> Iterator[Finding]:
     """Check that closed Sandboxes are closed. A cluster that does not use them yields no finding."""
     yield from _check_namespace_labels(installation.namespaces)
-    pods, policies = installation.closed_pods, installation.network_policies
+    pods = installation.closed_pods
+    policies = installation.network_policies
     if isinstance(pods, Unread):
         yield skipped(CHECK, pods)
         return
@@ -47,8 +48,11 @@ def _check_vpc_cni(plugin: Object | Unread, pods: Sequence[Object] | Unread) -> 
     if env.get("NETWORK_POLICY_ENFORCING_MODE") != "strict":
         text = "Amazon's VPC CNI leaves each closed Sandbox open at its start, until it has applied the policies"
         yield warning(CHECK, text, 'use its strict mode; see "Amazon EKS" in docs/other-tools.md')
-    family, default = ("4", "true") if env.get("ENABLE_IPv6") == "true" else ("6", "false")
-    if env.get(variable := f"ENABLE_V{family}_EGRESS", default) == "true":
+    is_ipv6_cluster = env.get("ENABLE_IPv6") == "true"
+    family = "4" if is_ipv6_cluster else "6"
+    variable = f"ENABLE_V{family}_EGRESS"
+    default = "true" if is_ipv6_cluster else "false"
+    if env.get(variable, default) == "true":
         text = f"closed Sandboxes are open for outgoing IPv{family}, to which Amazon's VPC CNI applies no policy"
         yield error(CHECK, text, f"set {variable}=false in the DaemonSet kube-system/aws-node")
     if isinstance(pods, Unread):
@@ -62,7 +66,8 @@ def _mixed_networks(pods: Sequence[Object]) -> list[str]:
     """Name one Pod per network, for each group of Pods that Amazon's VPC CNI takes for replicas of one workload."""
     groups: dict[tuple[str, str], dict[Network, str]] = defaultdict(dict)
     for pod in pods:
-        metadata, network = pod["metadata"], network_of(_labels(pod))
+        metadata = pod["metadata"]
+        network = network_of(_labels(pod))
         group = groups[metadata["namespace"], metadata["name"].rsplit("-", 1)[0]]
         group.setdefault(network, f"{_name(pod)} ({network})")
     return [" and ".join(group.values()) for group in groups.values() if len(group) > 1]

@@ -34,7 +34,8 @@ def skipped(check: str, unread: Unread) -> Finding:
 
 
 def check_server(installation: Installation) -> Iterator[Finding]:
-    check, server = "kubernetes", installation.server
+    check = "kubernetes"
+    server = installation.server
     if isinstance(server, Unread):
         yield skipped(check, server)
         return
@@ -52,7 +53,9 @@ def check_definitions(installation: Installation, shipped: Shipped) -> Iterator[
     check = "crds"
     for name, wanted in shipped.of("CustomResourceDefinition").items():
         found = installation.definitions[name]
-        finding, effect = (warning, ", so warm pools are off") if name == POOL_CRD else (error, "")
+        is_optional = name == POOL_CRD
+        finding = warning if is_optional else error
+        effect = ", so warm pools are off" if is_optional else ""
         if isinstance(found, Unread):
             yield (
                 finding(check, f"{name} is not installed{effect}", _APPLY_CRDS)
@@ -89,10 +92,12 @@ def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Fin
     check = "admission"
     good = []
     for name, wanted in shipped.of("ValidatingAdmissionPolicy").items():
-        policy, binding = installation.policies[name], installation.bindings.get(name)
+        policy = installation.policies[name]
+        binding = installation.bindings.get(name)
         wanted_binding = shipped.of("ValidatingAdmissionPolicyBinding").get(name, {})
         unread = next((part for part in (policy, binding) if isinstance(part, Unread)), None)
-        finding, effect = (warning, _OPTIONAL_POLICIES[name]) if name in _OPTIONAL_POLICIES else (error, "")
+        finding = warning if name in _OPTIONAL_POLICIES else error
+        effect = _OPTIONAL_POLICIES.get(name, "")
         if unread is not None:
             lacks = f"policy {name} is not installed" if policy is unread else f"policy {name} is not bound"
             yield (
@@ -116,7 +121,8 @@ def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Fin
 
 
 def check_rights(installation: Installation) -> Iterator[Finding]:
-    check, rights = "rights", installation.rights
+    check = "rights"
+    rights = installation.rights
     if isinstance(rights, Unread):
         yield skipped(check, rights)
         return
@@ -125,7 +131,9 @@ def check_rights(installation: Installation) -> Iterator[Finding]:
         if lacking:
             file = "rbac-operator.yaml" if account == names.OPERATOR_SERVICE_ACCOUNT else "rbac-reporter.yaml"
             effects = dict.fromkeys(map(effect_of_lacking, lacking))
-            finding, effect = (error, "") if "" in effects else (warning, f", so {' and '.join(effects)}")
+            is_essential = "" in effects
+            finding = error if is_essential else warning
+            effect = "" if is_essential else f", so {' and '.join(effects)}"
             texts = [right.text for right in sorted(lacking, key=lambda right: bool(effect_of_lacking(right)))]
             yield finding(check, f"{account} may not {some(texts)}{effect}", f"{INSTALL}; the roles are in {file}")
         else:

@@ -30,7 +30,8 @@ _LIST_ALL = (
 
 def check_ownerless_pods(installation: Installation) -> Iterator[Finding]:
     """Name the Pods without an owner, grouped by their effect. A cluster without such Pods yields no finding."""
-    check, pods = "pod owners", installation.ownerless_pods
+    check = "pod owners"
+    pods = installation.ownerless_pods
     if isinstance(pods, Unread):
         yield skipped(check, pods)
         return

@@ -29,7 +29,8 @@ _FIXES: dict[str, str] = {
 
 def check_pools(installation: Installation, now: datetime) -> Iterator[Finding]:
     """Check the Ready condition and the command of each SandboxPool. A cluster without pools yields no finding."""
-    check, pools = "pools", installation.pools
+    check = "pools"
+    pools = installation.pools
     if isinstance(pools, Unread):
         yield skipped(check, pools)
         return

@@ -86,20 +86,20 @@ async def probe_network(client: AsyncClient, image: str, placement: SandboxField
         async with AsyncExitStack() as stack:
 
             async def start(network: Literal["Open", "Internet", "Isolated"], *address: str) -> AsyncSandbox:
-                fields["network"], fields["command"] = network, ["python3", "-S", "-c", _SERVE, *address]
+                fields["network"] = network
+                fields["command"] = ["python3", "-S", "-c", _SERVE, *address]
                 return await stack.enter_async_context(client.sandbox(prefix="probe", until=None, **fields))
 
-            server, visitor = await start("Open"), await start("Open")
+            server = await start("Open")
+            visitor = await start("Open")
             for sandbox in (server, visitor):
                 await sandbox.wait(timeout=_START_SECONDS)
             if not await _connects(visitor, server, _PATIENT_SECONDS):
                 text = f"it proves nothing, because even open Sandboxes cannot connect in namespace {server.namespace}"
                 fix = "probe a namespace that has no minimum network and no policy that denies by default"
                 return [error(_CHECK, text, fix)]
-            isolated, internet = (
-                await start("Isolated", server.pod_ip or ""),
-                await start("Internet", server.pod_ip or ""),
-            )
+            isolated = await start("Isolated", server.pod_ip or "")
+            internet = await start("Internet", server.pod_ip or "")
             await isolated.wait(timeout=_START_SECONDS)
             findings.append(await _try_connections("Isolated", isolated, server, visitor))
             is_allowed = await _wait_unless_forbidden(internet)
@@ -160,7 +160,8 @@ async def _try_dns(visitor: AsyncSandbox, isolated: AsyncSandbox, internet: Asyn
         text = "DNS was not tried, because Pods use a public or metadata address for it, or no DNS of the cluster"
         fix = f"look up a name in an Internet Sandbox yourself; if that fails, {_DNS_POLICY}"
         return [Finding(Severity.SKIPPED, _CHECK, text, fix)]
-    address, name = server[1], f"kubernetes.default.{domain[1]}"
+    address = server[1]
+    name = f"kubernetes.default.{domain[1]}"
 
     async def is_answered(sandbox: AsyncSandbox, seconds: int) -> bool:
         result = await sandbox.exec(["python3", "-c", _ASK_DNS, address, "53", name, str(seconds)], check=True)

@@ -15,7 +15,9 @@ _STALE_LEASES = 2  # A Lease counts as expired only after this many lease durati
 
 
 def check_operator(installation: Installation, now: datetime) -> Iterator[Finding]:
-    check, operator, where = "operator", installation.operator, installation.namespace
+    check = "operator"
+    operator = installation.operator
+    where = installation.namespace
     logs = f"kubectl -n {where} logs deployment/{names.OPERATOR_SERVICE_ACCOUNT}"
     if isinstance(operator, Unread):
         if not operator.is_absent:
@@ -85,7 +87,8 @@ def check_lease(check: str, lease: Object | Unread, program: str, now: datetime,
     if isinstance(lease, Unread):
         return error(check, f"there is no Lease: no {program} leads", fix) if lease.is_absent else skipped(check, lease)
     spec = lease.get("spec") or {}
-    holder, renewed = spec.get("holderIdentity"), instant(spec.get("renewTime"))
+    holder = spec.get("holderIdentity")
+    renewed = instant(spec.get("renewTime"))
     if not holder or renewed is None:
         return error(check, f"nobody holds the Lease: no {program} leads", fix)
     age = (now - renewed).total_seconds()
@@ -97,7 +100,8 @@ def check_lease(check: str, lease: Object | Unread, program: str, now: datetime,
 def check_reporters(installation: Installation) -> Iterator[Finding]:
     """Check the DaemonSet of the reporter, or the Deployment of the api reporter; a local cluster has neither."""
     where = installation.namespace
-    daemons, api = installation.reporter, installation.api_reporter
+    daemons = installation.reporter
+    api = installation.api_reporter
     if isinstance(daemons, Unread) and isinstance(api, Unread):
         if daemons.is_absent and api.is_absent:
             yield _check_process("reporter", installation, f"there is no reporter in {where}", INSTALL)
@@ -106,7 +110,8 @@ def check_reporters(installation: Installation) -> Iterator[Finding]:
         return
     if not isinstance(daemons, Unread):
         status = daemons.get("status") or {}
-        wanted, ready = int(status.get("desiredNumberScheduled") or 0), int(status.get("numberReady") or 0)
+        wanted = int(status.get("desiredNumberScheduled") or 0)
+        ready = int(status.get("numberReady") or 0)
         message = f"the DaemonSet is ready on {ready} of {counted(wanted, 'node')} ({image_of(daemons)})"
         fix = f"kubectl -n {where} get pods -l app.kubernetes.io/name=sandberth-reporter -o wide; docs/reporter.md"
         yield ok("reporter", message) if ready >= wanted else warning("reporter", message, fix)

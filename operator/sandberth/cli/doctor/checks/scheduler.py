@@ -21,7 +21,9 @@ _VERSION = re.compile(r"v?1\.(\d+)\.\d+")
 
 def check_scheduler(installation: Installation, now: datetime) -> Iterator[Finding]:
     """Check the scheduler's replicas, Lease and image. Yield nothing if it is neither installed nor needed by a Pod."""
-    deployment, lease, where = installation.scheduler, installation.scheduler_lease, installation.namespace
+    deployment = installation.scheduler
+    lease = installation.scheduler_lease
+    where = installation.namespace
     fix = f"kubectl -n {where} logs deployment/{names.SCHEDULER_SERVICE_ACCOUNT} --all-containers"
     leader = check_lease(_CHECK, lease, "scheduler", now, fix)
     if isinstance(deployment, Unread):
@@ -55,11 +57,13 @@ def _check_image(deployment: Object, server: Object) -> Iterator[Finding]:
     """
     containers = deployment["spec"]["template"]["spec"]["containers"]
     image = next((each["image"] for each in containers if each["name"] == "kube-scheduler"), "")
-    own, wanted = _VERSION.match(image_version(image)), _VERSION.match(server.get("gitVersion", ""))
+    own = _VERSION.match(image_version(image))
+    wanted = _VERSION.match(server.get("gitVersion", ""))
     if own is None or wanted is None:
         yield Finding(Severity.SKIPPED, _CHECK, f"cannot compare the image {image!r} with the API server's version")
         return
-    own_minor, server_minor = int(own[1]), int(wanted[1])
+    own_minor = int(own[1])
+    server_minor = int(wanted[1])
     behind = server_minor - own_minor
     repository = image.partition("@")[0].rpartition(":")[0]
     fix = (
@@ -78,7 +82,8 @@ def _check_image(deployment: Object, server: Object) -> Iterator[Finding]:
 
 
 def _is_ignored(pod: Object, now: datetime) -> bool:
-    metadata, conditions = pod["metadata"], (pod.get("status") or {}).get("conditions") or ()
+    metadata = pod["metadata"]
+    conditions = (pod.get("status") or {}).get("conditions") or ()
     # Ignore the reason SchedulingGated, because the API server sets it, not a scheduler. The reason remains even after
     # the last scheduling gate is removed.
     was_tried = any(each["type"] == "PodScheduled" and each.get("reason") != "SchedulingGated" for each in conditions)

@@ -17,7 +17,8 @@ _ACCOUNTING_OFF = "accounting is off, so bursts pile up on few nodes, and the me
 
 
 def check_flags(installation: Installation) -> Iterator[Finding]:
-    check, flags = "flags", installation.flags
+    check = "flags"
+    flags = installation.flags
     if isinstance(flags, Unread) and not flags.is_absent:
         yield skipped(check, flags)
         return
@@ -73,7 +74,8 @@ def stray_flags(found_in: str, installed_in: str) -> Finding:
 
 def check_node_settings(installation: Installation) -> Iterator[Finding]:
     for capacity in () if isinstance(installation.capacities, Unread) else installation.capacities:
-        name, percent = capacity["metadata"]["name"], (capacity.get("spec") or {}).get("overcommitPercent")
+        name = capacity["metadata"]["name"]
+        percent = (capacity.get("spec") or {}).get("overcommitPercent")
         if isinstance(percent, int) and (message := low_overcommit("spec.overcommitPercent", percent)):
             yield warning("node settings", f"{name}: {message}", f"kubectl edit nodecapacity {name}")
 

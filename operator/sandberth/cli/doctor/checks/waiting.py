@@ -26,7 +26,8 @@ _FIXES: dict[str, str] = {
 
 def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding]:
     """Report the Sandboxes that have waited for a node for over a minute, grouped by reason."""
-    check, sandboxes = "sandboxes", installation.sandboxes
+    check = "sandboxes"
+    sandboxes = installation.sandboxes
     if isinstance(sandboxes, Unread):
         yield skipped(check, sandboxes)
         return
@@ -37,7 +38,8 @@ def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding
             by_reason[str(condition_of(sandbox, "Placed").get("reason") or _UNSEEN)].append((seconds, sandbox))
     for reason, found in sorted(by_reason.items()):
         seconds, sandbox = max(found, key=lambda each: each[0])
-        name, namespace = sandbox["metadata"]["name"], sandbox["metadata"]["namespace"]
+        name = sandbox["metadata"]["name"]
+        namespace = sandbox["metadata"]["namespace"]
         subject = counted(len(found), "Sandbox", "Sandboxes")
         if reason == _UNSEEN:
             fix = "no operator is active: see the findings about it"

@@ -48,7 +48,8 @@ class ClusterSnapshot:
         self.now_s = self.state.now_s()
         self._client = client
         self._may_list_pools = True
-        stores, handlers = self.state.stores, EventHandlers(self.state, self._first_seen_s)
+        stores = self.state.stores
+        handlers = EventHandlers(self.state, self._first_seen_s)
         handlers.connect()
         self._sandboxes: Informer[CachedSandbox] = Informer(
             client, sandbox_path(), stores.sandboxes, decode_sandbox, page_size=_PAGE_SIZE
@@ -158,11 +159,13 @@ class ClusterSnapshot:
     async def _read_pools(self) -> None:
         stores = self.state.stores
         try:
-            items, self._may_list_pools = await self.list(pool_path()), True
+            items = await self.list(pool_path())
+            self._may_list_pools = True
         except ApiError as error:
             if error.status not in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
                 raise
-            items, self._may_list_pools = [], error.status != HTTPStatus.FORBIDDEN
+            items = []
+            self._may_list_pools = error.status != HTTPStatus.FORBIDDEN
         listed = {item["metadata"]["uid"] for item in items}
         for pool in stores.pools:
             if pool.uid not in listed:

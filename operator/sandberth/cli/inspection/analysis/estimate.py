@@ -40,7 +40,8 @@ async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> E
     """Place `count` copies of `sandbox` in the snapshot's ledger. Raises NotRunnable, ApiError or Unreachable."""
     sandbox = in_namespace(sandbox, snapshot.own_namespace)
     verdict = await snapshot.validate(sandbox)
-    requirements, parameters = verdict.requirements, snapshot.parameters
+    requirements = verdict.requirements
+    parameters = snapshot.parameters
     if requirements is None:
         raise NotRunnable(f"no such Sandbox may run: {verdict.message}")
     present = {node.facts.name: node.account.sandboxes for node in snapshot.fleet.nodes.values()}

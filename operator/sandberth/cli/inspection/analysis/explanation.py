@@ -150,7 +150,8 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
     verdict = await snapshot.validate(sandbox)
     if verdict.requirements is None:
         return Now(None, verdict.message)
-    requirements, pod = verdict.requirements, snapshot.state.pod_of(sandbox.uid)
+    requirements = verdict.requirements
+    pod = snapshot.state.pod_of(sandbox.uid)
     if pod is not None and pod.unbound is not None:
         requirements = as_admitted(requirements, pod)
     request = snapshot.state.request(requirements)

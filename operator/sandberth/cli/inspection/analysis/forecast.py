@@ -41,7 +41,9 @@ def forecast(
     """Place up to `count` Sandboxes on the nodes of `fleet`, and leave them recorded in its ledger."""
     by_node: Counter[str] = Counter()
     at_once: int | None = None
-    number, started, request = 0, -1, Request(fleet, requirements, parameters, rng, now_s)
+    number = 0
+    started = -1
+    request = Request(fleet, requirements, parameters, rng, now_s)
     while number < count:
         attempt_id = f"what-if.{number}"
         decision = choose(request)

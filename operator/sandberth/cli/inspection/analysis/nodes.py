@@ -74,7 +74,8 @@ def natural(name: str) -> tuple[tuple[int, int, str], ...]:
 def _row(
     snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: Rejection | None, *, is_spare: bool
 ) -> NodeRow:
-    account, facts = node.account, node.facts
+    account = node.account
+    facts = node.facts
     default_percent = snapshot.parameters.overcommit_percent
     is_schedulable, reason = schedulable_reason(node, default_percent, snapshot.now_s)
     report = account.report

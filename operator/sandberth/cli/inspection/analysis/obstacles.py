@@ -110,7 +110,8 @@ def _cpu(node: Node, requirements: Requirements, parameters: Parameters) -> Lack
 
 
 def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
-    account, limit = node.account, node.facts.allocatable.memory_bytes
+    account = node.account
+    limit = node.facts.allocatable.memory_bytes
     nominal = _amount(account.held_memory, requirements.nominal.memory_bytes, limit, _BYTES, "memory")
     requested = _amount(
         account.requested.memory, requirements.requests.memory_bytes, limit, _BYTES, "memory by requests"
@@ -119,7 +120,8 @@ def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> 
 
 
 def _ceiling(node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
-    account, total = node.account, node.facts.allocatable.memory_bytes
+    account = node.account
+    total = node.facts.allocatable.memory_bytes
     used = expected_memory(account, account.last_report.seen_at_s)
     ceiling = total * parameters.memory_ceiling_percent // 100
     young = sum(each.nominal.memory_bytes for each in account.allocations.values() if each.attempt_id and each.is_young)
@@ -132,7 +134,8 @@ def _ceiling(node: Node, _requirements: Requirements, parameters: Parameters) ->
 
 
 def _storage(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
-    asked, limit = requirements.requests.ephemeral_storage_bytes, node.facts.allocatable.ephemeral_storage_bytes
+    asked = requirements.requests.ephemeral_storage_bytes
+    limit = node.facts.allocatable.ephemeral_storage_bytes
     return _amount(node.account.requested.ephemeral_storage, asked, limit, _BYTES, "ephemeral storage")
 
 
@@ -148,7 +151,8 @@ def _extended(node: Node, requirements: Requirements, _parameters: Parameters) -
 
 
 def _amount(taken: int, asked: int, limit: int, formats: _Formats, what: str) -> Lack:
-    lacking, never_fits = taken + asked - limit, asked > limit
+    lacking = taken + asked - limit
+    never_fits = asked > limit
 
     def text(formatted: Callable[[int], str]) -> str:
         words = f"lacks {formatted(max(0, lacking))} of {what}: {formatted(taken)} of {formatted(limit)} are taken"

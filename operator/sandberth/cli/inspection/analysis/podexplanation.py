@@ -68,7 +68,8 @@ async def explain_pod(
 
 
 def _not_for_our_scheduler(pod: Pod) -> tuple[str, str] | None:
-    metadata, scheduler = pod["metadata"], pod["spec"]["schedulerName"]
+    metadata = pod["metadata"]
+    scheduler = pod["spec"]["schedulerName"]
     # managedFields lists nodeName only if the Pod's creator set it, because binding a Pod adds no entry there.
     has_own_node = any(
         "f:nodeName" in each.get("fieldsV1", {}).get("f:spec", {}) for each in metadata.get("managedFields") or ()
@@ -99,7 +100,8 @@ def _waiting(pod: Pod) -> tuple[str, str] | None:
 
 
 def _outcome(pod: Pod, record: Record) -> tuple[str, str]:
-    node, recommended = pod["spec"]["nodeName"], record.decision.node
+    node = pod["spec"]["nodeName"]
+    recommended = record.decision.node
     if node == recommended:
         return "Followed", f"kube-scheduler followed the recommendation: {record.message}"
     rules = ", ".join(preferences(pod["spec"])) or "taints, volumes, or the affinity of other Pods"

@@ -68,7 +68,8 @@ async def _autoscaler_answer(client: Client, pod: Object) -> Answer:
     reason, words = _ANSWERS[_kind_of(latest)]
     # Karpenter names a Node besides the NodeClaim if it counts on one that has already joined the cluster.
     if latest["reason"] == "Nominated" and " node/" in latest.get("message", ""):
-        reason, words = "NodeExists", "Karpenter expects it to fit on an existing node"
+        reason = "NodeExists"
+        words = "Karpenter expects it to fit on an existing node"
     return Answer(reason, f"{words} (as of {latest.get('lastTimestamp')}): {latest.get('message', '').rstrip('.')}")
 
 

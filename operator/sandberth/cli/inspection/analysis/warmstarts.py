@@ -29,7 +29,8 @@ class Starts:
 
 def claim(snapshot: ClusterSnapshot, sandbox: Sandbox, requirements: Requirements, count: int) -> Starts:
     """Claim up to `count` matching warm Pods in the snapshot only, which then counts them as Sandboxes."""
-    state, starts = snapshot.state, Starts()
+    state = snapshot.state
+    starts = Starts()
     if snapshot.pools_problem:
         return Starts(unknown_reason=snapshot.pools_problem)
     _infer_defaults(state)

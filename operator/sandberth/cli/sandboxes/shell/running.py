@@ -96,7 +96,8 @@ def _fields(options: Run) -> SandboxFields:
     elif words:
         fields["args"] = words
     if options.stdin or options.tty:
-        fields["stdin"], fields["tty"] = options.stdin, options.tty
+        fields["stdin"] = options.stdin
+        fields["tty"] = options.tty
     return fields
 
 

@@ -14,7 +14,9 @@ from sandberth.client import AsyncProcess, SandberthError
 from sandberth.client.background import in_thread
 from sandberth.client.tasks import cancel
 
-STDIN, STDOUT, STDERR = 0, 1, 2
+STDIN = 0
+STDOUT = 1
+STDERR = 2
 _PIECE_BYTES = 2**18
 
 

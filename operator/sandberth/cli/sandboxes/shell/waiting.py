@@ -21,7 +21,8 @@ async def wait_for_start(sandbox: AsyncSandbox, seconds: float) -> Exit | None:
     Raises the errors of `AsyncSandbox.wait`, and does not wait for an image that cannot be pulled or has no command.
     """
     waiting = asyncio.create_task(sandbox.wait("running", timeout=seconds))
-    logged, began = None, time.monotonic()
+    logged = None
+    began = time.monotonic()
     try:
         while not (await asyncio.wait([waiting], timeout=_POLL_SECONDS))[0]:
             reason, message = _obstacle(sandbox)

@@ -58,7 +58,8 @@ class Claims:
 
     async def find(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
         """Return the warm Pod that a Sandbox may take, or why there is none. Return None if it looks for none."""
-        claim, placement = work.memory.claim, work.status.placement or Decision()
+        claim = work.memory.claim
+        placement = work.status.placement or Decision()
         if (placement.cold_attempt or 0) > placement.attempt:
             return None
         if claim.hit is not None and claim.hit_version == work.seen.resource_version:
@@ -105,7 +106,8 @@ class Claims:
         return Ending(Cause.NOT_BOUND, pod.ran, what, pod.unschedulable)
 
     async def _could_claim(self, work: Work) -> bool:
-        state, sandbox = self._state, work.sandbox
+        state = self._state
+        sandbox = work.sandbox
         if not has_ready_pod(state, sandbox):
             return False
         requirements = (await Validator(state).validate(sandbox)).requirements
@@ -119,7 +121,9 @@ class Claims:
         Warm Pods that the API server would no longer admit are discarded.
         The choice is repeated after each request, because another Sandbox may have taken the Pod meanwhile.
         """
-        state, sandbox, template = self._state, work.sandbox, work.sandbox.spec.pod_template
+        state = self._state
+        sandbox = work.sandbox
+        template = work.sandbox.spec.pod_template
         found = find_warm_pod(state, sandbox, requirements, excluded)
         if isinstance(found, Hit) and work.memory.claim.rejection:
             return Miss(found.cached, MissReason.CLAIM_REJECTED, work.memory.claim.rejection)
@@ -136,9 +140,13 @@ class Claims:
 
     async def claim(self, work: Work, hit: Hit, requirements: Requirements) -> None:
         """Hold a warm Pod, and name it in the status. `complete` then hands it over."""
-        state, sandbox, number, pool = self._state, work.sandbox, work.next_attempt, hit.cached.pool.name
+        state = self._state
+        sandbox = work.sandbox
+        number = work.next_attempt
+        pool = hit.cached.pool.name
         state.warm.hold(work.uid, hit.pod.uid)
-        work.memory.claim.hit, work.memory.claim.hit_version = hit, work.seen.resource_version
+        work.memory.claim.hit = hit
+        work.memory.claim.hit_version = work.seen.resource_version
         parameters = state.flags.parameters
         record = decision_record(hit.decision, number, parameters, work.now)
         record = record.model_copy(update={"pool": pool, "pod_uid": hit.pod.uid})
@@ -168,7 +176,8 @@ class Claims:
             miss.cached.misses += 1
             miss.cached.last_miss = statuses.shortened(f"Sandbox {work.sandbox.name}: {miss.detail}")
             self._state.warm.notify(miss.cached.pool.uid)
-        work.memory.claim.missed_attempt, work.memory.claim.miss_message = work.next_attempt, miss.message
+        work.memory.claim.missed_attempt = work.next_attempt
+        work.memory.claim.miss_message = miss.message
 
     async def complete(self, work: Work) -> Result | None:
         """Hand the Sandbox the warm Pod that its status names. Return None if that Pod is gone or unusable."""
@@ -223,7 +232,8 @@ class Claims:
         if not await self._state.api.delete_warm_pod(pod):
             await self._reader.read_claimed_pod(work)
             return Result(_RESYNC_AFTER_SECONDS)
-        work.memory.deleted_pod_uid, work.memory.claim.rejection = pod.uid, message
+        work.memory.deleted_pod_uid = pod.uid
+        work.memory.claim.rejection = message
         return await self._give_up(work, message)
 
     async def _give_up(self, work: Work, message: str) -> Result:

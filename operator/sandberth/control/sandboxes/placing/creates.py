@@ -101,7 +101,8 @@ class Creates:
         except ValidationError:
             return
         if sandbox.generation == work.sandbox.generation and sandbox.deletion_timestamp is None:
-            work.seen, work.sandbox = newest, sandbox
+            work.seen = newest
+            work.sandbox = sandbox
 
 
 def _request_of(work: Work) -> str:

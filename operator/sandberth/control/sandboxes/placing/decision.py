@@ -403,9 +403,11 @@ def _await_gates(
 ) -> Wait | Delegate:
     if not _operator_binds(sandbox, requirements, inputs, cluster) and (pod := unplaced_pod(sandbox, inputs, cluster)):
         return _delegate(pod, None, cluster)
-    message, retry_seconds = f"its Pod has the scheduling gate {gates}", inf
+    message = f"its Pod has the scheduling gate {gates}"
+    retry_seconds = inf
     if inputs.pod is None:
-        message, retry_seconds = f"its Pod would have the scheduling gate {gates}; {_TOO_MANY}", _LIMIT_SECONDS
+        message = f"its Pod would have the scheduling gate {gates}; {_TOO_MANY}"
+        retry_seconds = _LIMIT_SECONDS
     return Wait(PlacedReason.SCHEDULING_GATED, message, retry_seconds=retry_seconds, requirements=requirements)
 
 
@@ -425,8 +427,9 @@ def _delegate(pod: dict[str, Any], choice: NodeChoice | None, cluster: ClusterIn
 def _as_before(sandbox: Sandbox, until: Until, retry_seconds: float = inf) -> Wait:
     """Repeat the reason in the status, which then changes only if its observedGeneration is behind."""
     old = sandbox.status.condition(SandboxCondition.PLACED)
-    reason, message = (None, "") if old is None else (PlacedReason(old.reason), old.message)
-    return Wait(reason, message, until, retry_seconds)
+    if old is None:
+        return Wait(None, "", until, retry_seconds)
+    return Wait(PlacedReason(old.reason), old.message, until, retry_seconds)
 
 
 def _suits_our_scheduler(
@@ -450,7 +453,8 @@ def _suits_our_scheduler(
 
 
 def _choose(requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs) -> NodeChoice:
-    fleet, parameters = cluster.fleet, cluster.parameters
+    fleet = cluster.fleet
+    parameters = cluster.parameters
     return choose(Request(fleet, requirements, parameters, cluster.rng, cluster.now_s, inputs.excluded, inputs.kept))
 
 

@@ -135,10 +135,13 @@ class Placer:
 
     async def _gather(self, work: Work, unbound: PodFacts | None) -> SandboxInputs | None:  # noqa: PLR0911 - Each read may end it.
         """Return None if the Sandbox has changed meanwhile. Stop early if it must wait anyway, to save requests."""
-        state, sandbox, memory = self._state, work.sandbox, work.memory
+        state = self._state
+        sandbox = work.sandbox
+        memory = work.memory
         inputs = SandboxInputs(work.next_attempt, work.run_as(state.settings.run_as), work.seen.waits_for)
         if unbound is not None:
-            inputs.pod, inputs.attempt = unbound, work.number_of(unbound)
+            inputs.pod = unbound
+            inputs.attempt = work.number_of(unbound)
             memory.attempts.count(inputs.attempt)
             inputs.may_bind = await state.unbound.is_permitted()
             inputs.has_asked_in_vain = memory.placing.has_asked_in_vain
@@ -183,7 +186,9 @@ class Placer:
         return inputs
 
     async def _gather_for_unbound_pod(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
-        state, sandbox, memory = self._state, work.sandbox, work.memory.placing
+        state = self._state
+        sandbox = work.sandbox
+        memory = work.memory.placing
         inputs.admission_changes_placement = state.admission.changes_placement(sandbox.namespace)
         inputs.waited_seconds = memory.waited_seconds(work.now_s)
         if not inputs.admission_changes_placement and seconds_until_asking(requirements, inputs, self._cluster()) > 0:
@@ -205,7 +210,8 @@ class Placer:
         return await self._waits.priorities.can_preempt(requirements.priority_class)
 
     def _gather_for_cold_start(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
-        waits, memory = self._waits, work.memory
+        waits = self._waits
+        memory = work.memory
         if (cleared := self._claims.cleared_node(work)) is not None:
             inputs.requirements = requirements = replace(requirements, preferred_node=cleared)
         requirements = admitted_requirements(requirements, inputs)
@@ -230,7 +236,8 @@ class Placer:
             return known, ""
         verdict = await Validator(self._state).validate(work.sandbox)
         if verdict.requirements is not None and not verdict.depends_on_other_objects:
-            memory.requirements, memory.checked_generation = verdict.requirements, work.sandbox.generation
+            memory.requirements = verdict.requirements
+            memory.checked_generation = work.sandbox.generation
         return verdict.requirements or memory.requirements, verdict.message
 
     async def _ask_failing_webhook(self, work: Work, inputs: SandboxInputs) -> str:
@@ -258,14 +265,19 @@ class Placer:
     # --- acting ---
 
     def _reserve(self, work: Work, inputs: SandboxInputs, create: Create | Bind, seconds: float) -> Record:
-        state, sandbox, number = self._state, work.sandbox, inputs.attempt
-        parameters, node_name, attempt_id = state.flags.parameters, create.node.facts.name, sandbox.attempt_id(number)
+        state = self._state
+        sandbox = work.sandbox
+        number = inputs.attempt
+        parameters = state.flags.parameters
+        node_name = create.node.facts.name
+        attempt_id = sandbox.attempt_id(number)
         state.metrics.count_image(reserve(state.request(create.requirements), attempt_id, create.node))
         self._count(choice := create.choice, seconds)
         record = decision_record(choice, number, parameters, utc(state.wall_s()))
         text = "Sandbox %s/%s: attempt %d goes to %s, score %.3f."
         LOG.info(text, sandbox.namespace, sandbox.name, number, node_name, record.score, extra=EVERY_ONE)
-        ignored, left_to_scheduler = ignored_preferences(sandbox.spec), scheduler_features(sandbox.spec)
+        ignored = ignored_preferences(sandbox.spec)
+        left_to_scheduler = scheduler_features(sandbox.spec)
         message = placed_message(choice, parameters, create.requirements, ignored, left_to_scheduler)
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
         work.memory.backoff.end()
@@ -286,7 +298,8 @@ class Placer:
 
         Warm Pods must not give way to a Pod that would be rejected, and admission may add the toleration that it lacks.
         """
-        admission, requirements = self._state.admission, inputs.requirements
+        admission = self._state.admission
+        requirements = inputs.requirements
         if wait.until is not Until.ROOM or inputs.pod is not None or requirements is None:
             return wait
         displaces = work.uid not in self._waits.for_node and self._claims.has_warm_pods()
@@ -305,7 +318,9 @@ class Placer:
 
     async def _wait(self, work: Work, wait: Wait, excluded: frozenset[str] = frozenset()) -> Result:
         """Put a Sandbox into the right queue, and write why it waits."""
-        waits, record, pause = self._waits, None, inf
+        waits = self._waits
+        record = None
+        pause = inf
         match wait:
             case Wait(until=Until.CURRENT_BACKOFF):
                 waits.for_node.remove(work.uid)

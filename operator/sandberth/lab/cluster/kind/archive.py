@@ -53,11 +53,13 @@ def _program_layer(image: ProgramImage, scratch: Path) -> Path:
     with tarfile.open(layer, "w") as tar:
         for folder in ("usr", "usr/local", "usr/local/bin"):
             entry = tarfile.TarInfo(folder)
-            entry.type, entry.mode = tarfile.DIRTYPE, 0o755
+            entry.type = tarfile.DIRTYPE
+            entry.mode = 0o755
             tar.addfile(entry)
         entry = tarfile.TarInfo(f"usr/local/bin/{image.program.name}")
         # The owner and the modification time stay 0, so that the layer is reproducible.
-        entry.mode, entry.size = 0o755, image.program.stat().st_size
+        entry.mode = 0o755
+        entry.size = image.program.stat().st_size
         with image.program.open("rb") as content:
             tar.addfile(entry, content)
     return layer

@@ -244,7 +244,8 @@ class KindCluster(Cluster):
         """Copy the administrator's certificates from the kubeconfig into files, and return the API server's URL."""
         self.kubeconfig.chmod(0o600)
         config = yaml.safe_load(self.kubeconfig.read_text())
-        cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
+        cluster = config["clusters"][0]["cluster"]
+        user = config["users"][0]["user"]
         pki = self.directory / "pki"
         pki.mkdir(mode=0o700, exist_ok=True)
         for name, content in (

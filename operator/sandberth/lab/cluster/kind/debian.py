@@ -34,7 +34,8 @@ def ensure_debian(docker: Docker, subject: str, packages: tuple[str, ...], progr
     name = image_name(subject, packages)
     if docker.has_image(name):
         return name
-    debootstrap, mirror = find_debootstrap(), _mirror()
+    debootstrap = find_debootstrap()
+    mirror = _mirror()
     with (
         progress.step(f"installing Debian with {len(packages)} packages for {subject} (debootstrap; once)"),
         # Take a lock, because concurrent image builds share one download folder.

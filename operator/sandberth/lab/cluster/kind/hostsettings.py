@@ -16,7 +16,8 @@ from sandberth.lab.cluster.progress import Progress
 
 # Raise root's limit of 128 inotify instances. Each kind node uses about 15, so with that limit the kubelets of a third
 # cluster would not start.
-_WATCHERS, _ENOUGH_WATCHERS = "fs/inotify/max_user_instances", 1024
+_WATCHERS = "fs/inotify/max_user_instances"
+_ENOUGH_WATCHERS = 1024
 SETTINGS = {  # Maps each of the host's sysctls to the value that it has while a kind cluster runs.
     "kernel/panic": "10",
     "kernel/panic_on_oops": "1",

@@ -76,7 +76,8 @@ def _build(docker: Docker, name: str, progress: Progress) -> None:
         progress.step("building the node image"),
         tempfile.TemporaryDirectory(dir=cache_directory(), prefix=".node-image-") as folder,
     ):
-        context, scratch = Path(folder) / "context", Path(folder) / "scratch"
+        context = Path(folder) / "context"
+        scratch = Path(folder) / "scratch"
         for each in (context / "bin", context / "images/all", context / "images/control-plane", scratch):
             each.mkdir(parents=True)
         for program in ("kubeadm", "kubelet", "kubectl"):

@@ -7,7 +7,8 @@ from sandberth.lab.cluster.kind.docker import Docker
 from sandberth.lab.cluster.kind.pulling import pull, pull_or_build
 from sandberth.lab.cluster.progress import Progress
 
-AUTO, OWN = "auto", "own"
+AUTO = "auto"
+OWN = "own"
 # The default node image of the pinned kind version.
 REGISTRY_IMAGE = "kindest/node:v1.37.0@sha256:a1ed56cfb0e7b93589bdf97c8cd566405a265939e3620fc4f5de89adff580ae5"
 _LAST_MINOR_WITH_CGROUP_V1 = 34
