@@ -32,7 +32,7 @@ _MEMORY_SCORE = "best-of-k-memory-score"
 _NEED_ACCOUNTING = frozenset({"best-of-k-projected-usage", _MEMORY_CEILING, _MEMORY_SCORE, _IMAGE_LOCALITY})
 OVERCOMMIT = "best-of-k-max-overcommit"
 _LOW_PERCENT = 50
-_SHOWN_LIMIT = 200
+_MAX_SHOWN_LENGTH = 200
 _STAYS = "; it stays at "
 _SIMILARITY = 0.8
 _DECIMAL = re.compile(r"(?P<number>[0-9]{0,9}\.?[0-9]{1,9}) ?(?P<unit>[%x]?)")
@@ -236,7 +236,7 @@ def suggestion(unknown: str) -> str:
 
 def short(text: str | None) -> str:
     text = text or ""
-    return text if len(text) <= _SHOWN_LIMIT else text[:_SHOWN_LIMIT] + "…"
+    return text if len(text) <= _MAX_SHOWN_LENGTH else text[:_MAX_SHOWN_LENGTH] + "…"
 
 
 def annotations_of(body: Mapping[str, Any] | None) -> Mapping[str, str]:

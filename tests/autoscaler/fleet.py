@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 
 from sandberth.kube.api.paths import pod_path
-from sandberth.kube.resources.pods import convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster
 from tests.autoscaler.karpenter import NODE_CLAIMS, NODE_POOL_LABEL, NODE_SIZE, create_node_pool

@@ -13,12 +13,12 @@ import pytest
 
 from sandberth.lab.burst.resources import PODS, SANDBOXES
 from sandberth.lab.cluster.polling import wait_until
-from tests.autoscaler.workload import LONGEST_SECONDS, Workload, draw_jobs, submit_all
+from tests.autoscaler.workload import MAX_SECONDS, Workload, draw_jobs, submit_all
 from tests.chaos.figures import table
 
 SEEDS = (1, 2, 3)
-MOST_NODE_SECONDS_RATIO = 0.85
-MOST_WAIT_RATIO = 1.25
+MAX_NODE_SECONDS_RATIO = 0.85
+MAX_WAIT_RATIO = 1.25
 SHRINK_SECONDS = 180
 
 pytestmark = pytest.mark.timeout(900)
@@ -64,7 +64,7 @@ def runs(cluster, new_fleet) -> list[Run]:
     workloads = [each for run in runs for each in run]
     asyncio.run(submit_all(cluster, workloads))
     # After a timeout, the tests say what is missing.
-    wait_until(lambda: all(each.is_over for each in workloads), LONGEST_SECONDS + SHRINK_SECONDS)
+    wait_until(lambda: all(each.is_over for each in workloads), MAX_SECONDS + SHRINK_SECONDS)
     print(f"\n{figures(runs)}")
     return runs
 
@@ -97,8 +97,8 @@ def test_no_sandbox_is_handed_to_kube_scheduler(runs):
 
 
 def test_sandboxes_need_fewer_node_seconds_than_plain_pods(runs):
-    assert median_ratio(runs, node_seconds) <= MOST_NODE_SECONDS_RATIO
+    assert median_ratio(runs, node_seconds) <= MAX_NODE_SECONDS_RATIO
 
 
 def test_sandboxes_wait_little_longer_than_plain_pods(runs):
-    assert median_ratio(runs, p95_wait_seconds) <= MOST_WAIT_RATIO
+    assert median_ratio(runs, p95_wait_seconds) <= MAX_WAIT_RATIO

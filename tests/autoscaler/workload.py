@@ -19,8 +19,8 @@ HIGH_PER_SECOND = 1.0
 HIGH_UNTIL_SECONDS = 90
 LOW_PER_SECOND = 0.2
 LOW_UNTIL_SECONDS = 220
-SHORTEST_SECONDS = 20
-LONGEST_SECONDS = 60
+MIN_SECONDS = 20
+MAX_SECONDS = 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +39,7 @@ def draw_jobs(rng: Random) -> list[Job]:
             break
         arrivals.append(seconds)
     return [
-        Job(f"job-{number}", due, round(rng.uniform(SHORTEST_SECONDS, LONGEST_SECONDS)))
-        for number, due in enumerate(arrivals)
+        Job(f"job-{number}", due, round(rng.uniform(MIN_SECONDS, MAX_SECONDS))) for number, due in enumerate(arrivals)
     ]
 
 

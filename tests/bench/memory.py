@@ -34,7 +34,7 @@ EVICTION_MIB = 100
 RESERVED = "512Mi"
 LIMIT = "8Gi"
 WAITING = 16
-LONGEST_SECONDS = 2400
+MAX_SECONDS = 2400
 CONFIG = "/var/lib/kubelet/config.yaml"
 # Uses as many MiB in each second as its arguments say, of which Python itself takes a few.
 PROGRAM = """
@@ -193,9 +193,7 @@ def main():
     kind = KindCluster.up("membench", workers=2, closed=True, progress=progress)
     try:
         deploy(kind, progress)
-        ours, seconds = replay(
-            ClusterDriver(kind), "Sandbox", traces, options, runs=options.runs, seconds=LONGEST_SECONDS
-        )
+        ours, seconds = replay(ClusterDriver(kind), "Sandbox", traces, options, runs=options.runs, seconds=MAX_SECONDS)
         pods, _ = replay(ClusterDriver(kind), "Pod", traces, options, runs=inf, seconds=seconds)
     finally:
         kind.down()

@@ -28,7 +28,8 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.listing import list_all
 from sandberth.kube.api.paths import node_path
-from sandberth.kube.resources.pods import PodFacts, decode_pod
+from sandberth.kube.resources.poddecoding import decode_pod
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.parameters import SANDBOX_TARGET, SCORED_POD_TARGET
 from sandberth.lab.burst import resources
@@ -54,9 +55,9 @@ NAMESPACE = "placement"
 TIMEOUT_SECONDS = 180.0
 # The operator and the schedulers that it is compared with need time to see changed Nodes and node reports.
 SETTLE_SECONDS = 1.0
-# The benchmark pauses its deletion and replacement of Pods while MOST_UNSTARTED new Pods are waiting to start.
+# The benchmark pauses its deletion and replacement of Pods while MAX_UNSTARTED new Pods are waiting to start.
 # Otherwise a slow machine would delete Pods faster than it starts them.
-MOST_UNSTARTED = 10
+MAX_UNSTARTED = 10
 
 
 def manifest(contender: str, name: str, start: Start) -> dict[str, Any]:
@@ -148,9 +149,9 @@ class Run:
         big = await self._create(burst, Start(usual.image, factor * usual.memory_bytes, factor * usual.cpu_millicores))
         began = time.monotonic()
         replacements = 0
-        while (seconds := time.monotonic() - began) < cases.LONGEST_WAIT_SECONDS and big.running is None:
+        while (seconds := time.monotonic() - began) < cases.MAX_WAIT_SECONDS and big.running is None:
             running = [each for each in oldest_first if each.running is not None]
-            if len(oldest_first) - len(running) < MOST_UNSTARTED:
+            if len(oldest_first) - len(running) < MAX_UNSTARTED:
                 await burst.sender.delete(running[0])
                 if running[0].deleted is None:
                     raise BenchError(f"{running[0].name} cannot be deleted")
@@ -160,7 +161,7 @@ class Run:
             await asyncio.sleep(began + seconds + 1 / cases.REPLACEMENTS_PER_SECOND - time.monotonic())
         passed_over = cases.bindings_while_free(changes)
         return {
-            "wait_seconds": seconds if seconds < cases.LONGEST_WAIT_SECONDS else None,
+            "wait_seconds": seconds if seconds < cases.MAX_WAIT_SECONDS else None,
             "idle_nodes": sum(bindings >= cases.IDLE_AFTER_BINDINGS for bindings in passed_over.values()),
             "bindings_while_free": passed_over,
             "replacements_per_second": replacements / seconds,

@@ -30,7 +30,7 @@ BUSY_NODE = NODES[0]
 USUAL_PER_NODE = 8
 BIG_TO_USUAL = 4
 REPLACEMENTS_PER_SECOND = 10
-LONGEST_WAIT_SECONDS = 90
+MAX_WAIT_SECONDS = 90
 # The benchmark counts a node as idle if its free capacity stays unused while IDLE_AFTER_BINDINGS Pods are bound to
 # other nodes. Normally, free capacity is used within about three bindings.
 IDLE_AFTER_BINDINGS = 10

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from sandberth.lab.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET
 from tests.bench.gate import Verdict
-from tests.bench.scorecard_cases import HIGH_ALPHA_PERCENT, LONGEST_WAIT_SECONDS
+from tests.bench.scorecard_cases import HIGH_ALPHA_PERCENT, MAX_WAIT_SECONDS
 
 # A benchmark measurement is found at `results[case][placement method][measurement name]`.
 Results = Mapping[str, Mapping[str, Mapping[str, Any]]]
@@ -55,7 +55,7 @@ def table(results: Results) -> str:
 
 
 def _cell(row: Row, value: float | None) -> str:
-    return f"not within {LONGEST_WAIT_SECONDS} s" if value is None else f"{value:.{row.decimals}f}{row.unit}"
+    return f"not within {MAX_WAIT_SECONDS} s" if value is None else f"{value:.{row.decimals}f}{row.unit}"
 
 
 def winner(row: Row, values: Mapping[str, float | None]) -> str:
@@ -87,4 +87,4 @@ def verdicts(results: Results) -> Iterator[Verdict]:
     if big := results.get("big"):
         seconds = big[SANDBOX_TARGET]["wait_seconds"]
         name = "a big Sandbox on full nodes: seconds until it starts"
-        yield Verdict(name, inf if seconds is None else seconds, LONGEST_WAIT_SECONDS)
+        yield Verdict(name, inf if seconds is None else seconds, MAX_WAIT_SECONDS)

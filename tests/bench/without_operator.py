@@ -33,7 +33,7 @@ PLACEMENTS = 48
 STATUSES = 24
 REQUESTS = {"requests": {"cpu": "1", "memory": "1Gi"}}
 POD = {"containers": [{"name": "main", "image": "registry.k8s.io/pause:3.10", "resources": REQUESTS}]}
-LONGEST_SECONDS = 300
+MAX_SECONDS = 300
 UNCHECKED = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 
 
@@ -133,7 +133,7 @@ async def run(client: Client, meter: Meter, variant: Variant, namespace: str, co
         async with asyncio.TaskGroup() as tasks:
             operator = StandIn(burst, variant, tasks)
             await burst.create_all([burst.add(f"box-{number}") for number in range(count)], at_once)
-            await burst.require(burst.is_settled, LONGEST_SECONDS, "all Pods run")
+            await burst.require(burst.is_settled, MAX_SECONDS, "all Pods run")
         server_ms = meter.read() - before_ms
         # The garbage collector is slow to notice a new CRD.
         await client.send("DELETE", PODS.path(namespace), body={"gracePeriodSeconds": 0})

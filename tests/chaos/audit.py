@@ -18,7 +18,8 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import capacity_path, node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.names import SANDBOX_KIND, SANDBOXPOOL_KIND
-from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.lab.cluster.nodes import NodeSize
 from tests.chaos.deletions import Deletion, deletions_in
 from tests.chaos.environment import NAMESPACE, Environment
@@ -29,7 +30,7 @@ from tests.occupancy import excesses
 
 Object = dict[str, Any]
 
-_LEAST_BINDINGS_PER_SANDBOX = 0.1
+_MIN_BINDINGS_PER_SANDBOX = 0.1
 _QUIET_SECONDS = 3.0
 _KWOK = "kwok"
 _CLOCKS_DIFFER_SECONDS = 0.5
@@ -273,7 +274,7 @@ def _past_bindings(history: History) -> Iterable[Finding]:
 def _enough_bindings(env: Environment) -> Iterable[Finding]:
     """Check that the run has tested unbound Pods at all."""
     bindings = env.history.bindings
-    if bindings[SANDBOX_KIND] < env.load.created * _LEAST_BINDINGS_PER_SANDBOX:
+    if bindings[SANDBOX_KIND] < env.load.created * _MIN_BINDINGS_PER_SANDBOX:
         yield Finding(f"only {bindings[SANDBOX_KIND]} bindings for {env.load.created} Sandboxes", is_past=True)
     if env.settings.pool and not bindings[SANDBOXPOOL_KIND]:
         yield Finding("no Pod of the pool was bound", is_past=True)

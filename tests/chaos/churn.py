@@ -25,7 +25,7 @@ WARM_UP_SECONDS = 180.0
 SAMPLE_SECONDS = 5.0
 MAX_GROWTH = 0.05
 MAX_EXTRA_CONNECTIONS = 8
-LONGEST_QUEUE = 200
+MAX_QUEUE_LENGTH = 200
 SETTLE_SECONDS = 300.0
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 
@@ -118,7 +118,7 @@ def judge(name: str, samples: Sequence[Sample]) -> list[str]:
     late = max((s.connections for s in samples[half:]), default=0)
     if late > early + MAX_EXTRA_CONNECTIONS:
         wrong.append(f"the open connections of {name} grew from {early} to {late}")
-    if percentile([s.queue for s in samples[half:]], 0.5) > LONGEST_QUEUE:
+    if percentile([s.queue for s in samples[half:]], 0.5) > MAX_QUEUE_LENGTH:
         wrong.append(f"the queue of {name} does not empty")
     return wrong
 

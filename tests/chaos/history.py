@@ -24,7 +24,7 @@ from sandberth.kube.names import (
     SANDBOX_KIND,
     WARM_LABEL,
 )
-from sandberth.kube.resources.pods import convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
 from tests.occupancy import Occupancy
 
 Object = Mapping[str, Any]

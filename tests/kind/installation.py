@@ -8,7 +8,7 @@ from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import ZERO, Resources
 from sandberth.kube import names
 from sandberth.kube.resources.nodecapacity import NodeCapacityStatus, StoredReport
-from sandberth.kube.resources.pods import convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.lab.cluster.errors import ClusterApiError
 from tests.kind.driver import ClusterDriver, Object
 

@@ -15,7 +15,8 @@ from sandberth.kube.podbuilding.building import build_pod
 from sandberth.kube.podbuilding.template import claims_of, ignored_preferences, sandbox_refusals, scheduler_features
 from sandberth.kube.resources.nodecapacity import NodeCapacity, readable
 from sandberth.kube.resources.nodes import convert_node, node_facts
-from sandberth.kube.resources.pods import PodSpecError, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.podrequests import PodSpecError
 from sandberth.kube.resources.reportlines import MAX_AMOUNT, parse_line
 from sandberth.kube.resources.sandbox import Sandbox
 

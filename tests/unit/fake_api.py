@@ -17,7 +17,7 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.placement.fleet import Fleet
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.paths import pod_path, sandbox_path
-from sandberth.kube.resources.pods import convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
 from tests.builders import a_fleet
 
 Object = dict[str, Any]

@@ -4,7 +4,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 
 _BODY = {
     "metadata": {

@@ -9,7 +9,7 @@ import msgspec
 from sandberth.client.milestones import Snapshot
 from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.resources.podmodel import PodStatus
-from sandberth.kube.resources.pods import HIDDEN_REJECTION, hides_rejection
+from sandberth.kube.resources.podstatus import HIDDEN_REJECTION, hides_rejection
 
 _DELETED = "Deleted"
 _POD_LOST = "PodLost"

@@ -25,7 +25,7 @@ from sandberth.kube.shorthand import parse_tolerations
 MAX_PATH_LENGTH = 217
 _LETTERS = "bcdfghjklmnpqrstvwxz2456789"  # Without vowels, a random suffix cannot spell a word.
 _SUFFIX_LENGTH = 10
-_SMALLEST_SIZE_BYTES = 2**20  # The Sandbox CRD rejects a memory or disk size below 1Mi.
+_MIN_SIZE_BYTES = 2**20  # The Sandbox CRD rejects a memory or disk size below 1Mi.
 
 
 class SandboxFields(TypedDict, total=False):
@@ -128,10 +128,8 @@ _TYPES: dict[str, _Type] = {
         (("stdin", "tty", "suspended", "allow_privilege_escalation"), bool, "True or False"),
         (
             ("keep_alive",),
-            Annotated[
-                timedelta, Field(ge=timedelta(seconds=defaults.SHORTEST_KEEP_ALIVE_SECONDS), le=timedelta(days=1))
-            ],
-            f"seconds or a timedelta, from {defaults.SHORTEST_KEEP_ALIVE_SECONDS} s to a day",
+            Annotated[timedelta, Field(ge=timedelta(seconds=defaults.MIN_KEEP_ALIVE_SECONDS), le=timedelta(days=1))],
+            f"seconds or a timedelta, from {defaults.MIN_KEEP_ALIVE_SECONDS} s to a day",
         ),
         (("shutdown_time",), InstanceOf[datetime], "a datetime"),
         (
@@ -279,7 +277,7 @@ def _size(text: str) -> str:
     with suppress(QuantityError):
         # Read a size such as "512m" as mebibytes, as Docker does, because nobody means Kubernetes' thousandths of a
         # byte.
-        if whole_bytes(text) >= _SMALLEST_SIZE_BYTES or not text.endswith("m"):
+        if whole_bytes(text) >= _MIN_SIZE_BYTES or not text.endswith("m"):
             return text
     return size_quantity(text)
 

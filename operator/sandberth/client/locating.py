@@ -30,7 +30,7 @@ _UNPLACED = (None, Phase.PENDING)
 _NOT_STARTED = (*_UNPLACED, Phase.STARTING)
 _POD_REMOVED = (FinishedReason.EXPIRED, FinishedReason.START_DEADLINE_EXCEEDED)
 _FIRST_PAUSE_SECONDS = 0.01
-_LONGEST_PAUSE_SECONDS = 0.5
+_MAX_PAUSE_SECONDS = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +139,7 @@ class Locator:
             if loop_time() >= deadline:
                 raise SandboxNotRunning(namespace, name, f"owns no running Pod after {seconds:g} s; see its conditions")
             tries += 1
-            await asyncio.sleep(backoff_seconds(tries, first=_FIRST_PAUSE_SECONDS, longest=_LONGEST_PAUSE_SECONDS))
+            await asyncio.sleep(backoff_seconds(tries, first=_FIRST_PAUSE_SECONDS, longest=_MAX_PAUSE_SECONDS))
             snapshot = await self.read_sandbox()
         if pod := await self._cold_pod(snapshot):
             return pod

@@ -46,12 +46,12 @@ from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
 _SILENCE_LIMIT_SECONDS = 300.0
-_MISSED_LIMIT = 3
+_MAX_MISSED = 3
 _EVENTS_SECONDS = 1.0
 _HEALTH_SECONDS = 0.5
 _CLOCK_CHECK_SECONDS = 1.0
 _KOPF_STEADY_SECONDS = 60.0
-_LONGEST_KOPF_PAUSE_SECONDS = 2.0
+_MAX_KOPF_PAUSE_SECONDS = 2.0
 _FINISH_SECONDS = 1.0
 _RELEASE_SECONDS = 1.0
 
@@ -222,7 +222,7 @@ class Operator:
             except Exception as error:  # noqa: BLE001 - kopf has no base exception, so catch everything.
                 why = f"{type(error).__name__}: {error}"
             ends = ends + 1 if self.state.now_s() - began_s < _KOPF_STEADY_SECONDS else 1
-            pause = pause_seconds(ends, self.state.rng, first=0.3, longest=_LONGEST_KOPF_PAUSE_SECONDS)
+            pause = pause_seconds(ends, self.state.rng, first=0.3, longest=_MAX_KOPF_PAUSE_SECONDS)
             LOG.warning("kopf ended (%s); its watches restart in %.1f s.", why, pause)
             self.state.metrics.shell_restarts.inc()
             await asyncio.sleep(pause)
@@ -290,7 +290,7 @@ class Operator:
         silence = self.pods.seconds_since_activity()
         if self._is_synced and silence > _SILENCE_LIMIT_SECONDS:
             return f"the stream of {self.pods.path} has been silent for {silence:.0f} s"
-        if self.resync.missed_in_a_row() >= _MISSED_LIMIT:
+        if self.resync.missed_in_a_row() >= _MAX_MISSED:
             return "a stream of kopf has missed changes several times in a row"
         return None
 

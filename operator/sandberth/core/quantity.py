@@ -9,8 +9,8 @@ import re
 from functools import lru_cache
 from typing import Final
 
-_LENGTH_LIMIT: Final = 64
-_EXPONENT_LIMIT: Final = 64
+_MAX_LENGTH: Final = 64
+_MAX_EXPONENT: Final = 64
 _GRAMMAR = re.compile(
     r"(?P<sign>[+-]?)(?P<whole>[0-9]*)(?:\.(?P<fraction>[0-9]*))?(?:[eE](?P<exponent>[+-]?[0-9]+)|(?P<suffix>[A-Za-z]*))"
 )
@@ -23,7 +23,7 @@ _BINARY_SUFFIXES: Final = ("", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei")
 
 class QuantityError(ValueError):
     def __init__(self, text: str, message: str) -> None:
-        super().__init__(f"{text[:_LENGTH_LIMIT]!r} {message}")
+        super().__init__(f"{text[:_MAX_LENGTH]!r} {message}")
         self.text = text
 
 
@@ -97,14 +97,14 @@ def _text(value: float) -> str:
     try:
         return str(value)
     except ValueError as error:  # `str` raises ValueError for an integer with thousands of digits.
-        raise QuantityError("an integer", f"of more than {_LENGTH_LIMIT} digits") from error
+        raise QuantityError("an integer", f"of more than {_MAX_LENGTH} digits") from error
 
 
 @lru_cache(maxsize=8192)
 def _scaled(text: str, power: int) -> int:
     """Return the quantity times 10**power, rounded away from zero."""
-    if len(text) > _LENGTH_LIMIT:
-        raise QuantityError(text, f"is longer than {_LENGTH_LIMIT} characters")
+    if len(text) > _MAX_LENGTH:
+        raise QuantityError(text, f"is longer than {_MAX_LENGTH} characters")
     match = _GRAMMAR.fullmatch(text)
     if match is None or not (match["whole"] or match["fraction"]):
         raise QuantityError(text, "is not a quantity such as 2, 500m, 1.5Gi or 12e3")
@@ -114,8 +114,8 @@ def _scaled(text: str, power: int) -> int:
     power -= len(fraction)
     if match["exponent"] is not None:
         exponent = int(match["exponent"])
-        if abs(exponent) > _EXPONENT_LIMIT:
-            raise QuantityError(text, f"has an exponent beyond {_EXPONENT_LIMIT}")
+        if abs(exponent) > _MAX_EXPONENT:
+            raise QuantityError(text, f"has an exponent beyond {_MAX_EXPONENT}")
         power += exponent
     elif suffix in _BINARY:
         number *= 1024 ** _BINARY[suffix]

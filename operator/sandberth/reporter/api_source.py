@@ -19,7 +19,8 @@ from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.paths import capacity_path, node_path, pod_path
 from sandberth.kube.api.store import Store
 from sandberth.kube.resources.nodes import NodeObject, decode_node, node_facts, node_key
-from sandberth.kube.resources.pods import PodFacts, decode_pod
+from sandberth.kube.resources.poddecoding import decode_pod
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.reporter.capacity import Capacity, decode_capacity
 from sandberth.reporter.probes import exposition
 from sandberth.reporter.problemlog import ProblemLog
@@ -37,7 +38,7 @@ _NODES_PER_CONCURRENT_WRITE = 250
 # The reporter waits up to this long between writing two nodes' reports. Sent all at once, 100 reports would keep the
 # API server and the operator busy, and Sandboxes would start later.
 _GAP_SECONDS = 0.04
-_LONGEST_REQUEST_SECONDS = 10.0
+_MAX_REQUEST_SECONDS = 10.0
 # Reports stop if the Pod watch has shown no activity for this long, because the cached Pods may be out of date.
 _SILENT_SECONDS = 120.0
 _DEAD_SECONDS = 300.0
@@ -49,7 +50,7 @@ class ApiReporter:
     def __init__(
         self, client: Client, settings: ReporterSettings, *, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        request_seconds = min(_LONGEST_REQUEST_SECONDS, max(1.0, settings.interval_seconds))
+        request_seconds = min(_MAX_REQUEST_SECONDS, max(1.0, settings.interval_seconds))
         self.settings = settings
         # The Pod cache need not remember deleted Pods to detect stale events, because its only watch delivers in order.
         in_order: Store[PodFacts] = Store(tombstones=0)

@@ -17,8 +17,9 @@ from sandberth.core.resources import Resources
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.kubeconfig import SERVICE_ACCOUNT, ClusterAccess, TokenSource
 from sandberth.kube.api.tls import client_context
+from sandberth.kube.resources.poddecoding import pod_facts
 from sandberth.kube.resources.podmodel import Metadata, Pod, Slim
-from sandberth.kube.resources.pods import PodFacts, pod_facts
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.reportlines import MAX_AMOUNT
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.settings import KubeletSettings

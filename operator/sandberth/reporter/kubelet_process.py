@@ -21,7 +21,7 @@ from sandberth.reporter.process import run_until_stopped, set_up_logging
 from sandberth.reporter.settings import KubeletSettings
 from sandberth.reporter.writing import ReportApi
 
-_LONGEST_REQUEST_SECONDS = 10.0
+_MAX_REQUEST_SECONDS = 10.0
 # A request times out after a quarter of the report interval, so one that hangs cannot use up the whole interval.
 _REQUESTS_PER_INTERVAL = 4
 
@@ -44,7 +44,7 @@ def main() -> NoReturn:
 
 
 async def _run(settings: KubeletSettings) -> int:
-    request_seconds = min(_LONGEST_REQUEST_SECONDS, max(1.0, settings.interval_seconds / _REQUESTS_PER_INTERVAL))
+    request_seconds = min(_MAX_REQUEST_SECONDS, max(1.0, settings.interval_seconds / _REQUESTS_PER_INTERVAL))
     access = cluster_access(settings.kubeconfig or None)
     if access.impersonation:
         raise SandberthError(

@@ -17,7 +17,7 @@ LOG = logging.getLogger(__name__)
 Tick = Callable[[frozenset[int] | None], Awaitable[None]]
 
 _MAX_SLOTS = 100
-_SHORTEST_SLOT_SECONDS = 0.1
+_MIN_SLOT_SECONDS = 0.1
 
 
 def slot_of(node_name: str, slots: int) -> int:
@@ -39,7 +39,7 @@ class Schedule:
         *,
         early_seconds: float = 0.0,
     ) -> None:
-        most = min(_MAX_SLOTS, int(interval_seconds / _SHORTEST_SLOT_SECONDS))
+        most = min(_MAX_SLOTS, int(interval_seconds / _MIN_SLOT_SECONDS))
         self.slots = max(1, most) if phase is Phase.STAGGERED else 1
         self._slot_seconds = interval_seconds / self.slots
         self._clock = clock

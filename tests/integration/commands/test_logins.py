@@ -198,7 +198,7 @@ async def test_kopf_renews_an_expired_plugin_certificate_without_a_401_and_keeps
     stores = Stores()
     settings.watching.server_timeout = 1
     monkeypatch.setattr(kopfrunner, "settings_for", lambda _: settings)
-    monkeypatch.setattr(kopfrunner, "_SHORTEST_LOGIN_SECONDS", 0.9)
+    monkeypatch.setattr(kopfrunner, "_MIN_LOGIN_SECONDS", 0.9)
     plugin.issue("CN=admin,O=system:masters", expirationTimestamp=PAST)
     sandboxes = Sandboxes(objects, namespace)
     before = sandboxes.apply("before")

@@ -20,8 +20,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.soak]
 COUNT = 300
 # `make faults` sets STORM_SECONDS, the time during which the operator's create requests fail at random, to one minute.
 STORM_SECONDS = float(os.environ.get("SANDBERTH_STORM_SECONDS", "20"))
-MOST_POSTS_EACH = 6.0
-MOST_REQUESTS_EACH = 16.0
+MAX_POSTS_EACH = 6.0
+MAX_REQUESTS_EACH = 16.0
 POST = ("create",)
 STORM = (
     {"fault": Fault.STATUS, "status": 429, "retry_after_seconds": 2, "probability": 0.30},
@@ -92,8 +92,8 @@ def test_every_sandbox_runs_with_one_pod_when_half_of_all_creates_fail(
     posts = asked["create", "pods"] / COUNT
     requests = sum(n for (verb, resource), n in asked.items() if resource.startswith(("pods", "sandboxes"))) / COUNT
     print(f"{posts:.2f} POSTs and {requests:.2f} requests a Sandbox; injected: {dict(injected)}")
-    assert posts < MOST_POSTS_EACH
-    assert requests < MOST_REQUESTS_EACH
+    assert posts < MAX_POSTS_EACH
+    assert requests < MAX_REQUESTS_EACH
     faulty.network.heal()
     wait_until_views_match_pods(objects)
     assert faulty.is_running()

@@ -23,7 +23,7 @@ CREATE = {"verbs": ("create",), "resources": ("pods",)}
 STATUS = {"verbs": ("update",), "resources": ("sandboxes/status",)}
 DELETE = {"verbs": ("delete",), "resources": ("pods",)}
 REPORTED_SECONDS = 20
-MOST_POSTS = 8  # The retry backoff doubles, so eight requests to create the same Pod take at least 19 seconds.
+MAX_POSTS = 8  # The retry backoff doubles, so eight requests to create the same Pod take at least 19 seconds.
 
 
 @pytest.fixture
@@ -97,7 +97,7 @@ def test_unanswered_pod_create_keeps_its_reservation_and_is_reported_in_the_stat
 
     sandboxes.has_reason("Placed", "CreateUnanswered", seconds=REPORTED_SECONDS)
     assert faulty.metric("sandberth_creates_in_progress") == 1
-    assert faulty.posts() - before <= MOST_POSTS
+    assert faulty.posts() - before <= MAX_POSTS
     faulty.network.heal()
 
     ready_pod(sandboxes)
@@ -233,7 +233,7 @@ def test_a_webhook_that_is_down_or_slow_delays_a_sandbox_and_does_not_fail_it(
             sandboxes.apply()
             history.wait_for_reason("Placed", "RefusedByPolicy", "failed calling webhook", seconds=REPORTED_SECONDS)
             sandboxes.has_reason("Placed", "RefusedByPolicy")
-            assert faulty.posts() - before <= MOST_POSTS
+            assert faulty.posts() - before <= MAX_POSTS
         finally:
             objects.delete(kind, name)
 

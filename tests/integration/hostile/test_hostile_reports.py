@@ -17,7 +17,7 @@ from tests.integration.support.stored import schema_disabled
 
 pytestmark = [pytest.mark.integration, pytest.mark.versions]
 Flags = Callable[..., None]
-LARGEST = 2**63 - 1
+MAX_INT64 = 2**63 - 1
 RECONCILED = "sandbox_placement_id_reconciliation"
 
 
@@ -176,9 +176,9 @@ def test_node_reports_stay_in_order_if_the_reporter_start_number_or_the_sequence
         # A node's first report is accepted whatever its epoch, the number that grows when a reporter starts.
         ((3, 7, "2"), "taken", "2"),
         ((1000, 0, "3"), "taken", "3"),
-        ((999, LARGEST, "4"), "outdated", "3"),
+        ((999, MAX_INT64, "4"), "outdated", "3"),
         ((1000, 0, "4"), None, "3"),
-        ((1000, LARGEST, "5"), "taken", "5"),
+        ((1000, MAX_INT64, "5"), "taken", "5"),
         ((1000, 1, "6"), "outdated", "5"),
     ]
 
@@ -200,7 +200,7 @@ def test_report_with_the_maximum_reporter_start_number_blocks_later_reports_unti
     node_group: NodeGroup, reporter: ManualReporter, objects: Objects
 ) -> None:
     node = node_group.add_node()
-    reporter.report(node, LARGEST, LARGEST, "3")
+    reporter.report(node, MAX_INT64, MAX_INT64, "3")
     reporter.report(node, 5, 5, "1", outcome="outdated")
     uid = (node_group.capacity(node) or {})["metadata"]["uid"]
 

@@ -6,7 +6,8 @@ from typing import Any
 
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube import names
-from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 from tests.integration.support.applying import an_image_spec
 from tests.integration.support.harness import Object, Objects, wait_for
 from tests.integration.support.node_group import condition

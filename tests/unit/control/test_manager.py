@@ -144,7 +144,7 @@ async def test_terminating_pod_triggers_a_reconcile_if_its_sandbox_is_cached_or_
     stores = operator.state.stores
     queue = operator.sandboxes.queue
     stores.sandboxes.observe(cached_sandbox(a_sandbox("uid-stays")))
-    operator.sandboxes.memories.ensure("uid-asked").attempts.open_request = OpenRequest(1, "uid-asked.1", "node-a", {})
+    operator.sandboxes.notes.ensure("uid-asked").attempts.open_request = OpenRequest(1, "uid-asked.1", "node-a", {})
     operator.sandboxes._is_active = True
     queued = [len(queue)]
 

@@ -8,7 +8,7 @@ from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube.podbuilding.building import base_pod_spec
 from sandberth.kube.resources.constraints import RuntimeClass
-from sandberth.kube.resources.pods import PodSpecError
+from sandberth.kube.resources.podrequests import PodSpecError
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 
 GIB = 2**30

@@ -13,7 +13,7 @@ from sandberth.kube.resources.constraints import (
     merged_selector,
     volume_terms,
 )
-from sandberth.kube.resources.pods import PodSpecError
+from sandberth.kube.resources.podrequests import PodSpecError
 from tests.builders import a_node
 
 

@@ -8,7 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from sandberth.core.resources import Requests, Resources
-from sandberth.kube.resources.pods import PodFacts, PodSpecError, convert_pod, decode_pod, spec_requests
+from sandberth.kube.resources.poddecoding import convert_pod, decode_pod
+from sandberth.kube.resources.podrequests import PodSpecError, spec_requests
+from sandberth.kube.resources.pods import PodFacts
 
 SANDBOX = {
     "apiVersion": "sandberth.dev/v1alpha1",

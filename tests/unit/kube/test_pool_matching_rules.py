@@ -6,7 +6,7 @@ from sandberth.control.scheduling.quota import counts_warm_pod
 from sandberth.kube import names
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.matching import shape_of, unsupported_field
-from sandberth.kube.resources.pods import convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.kube.resources.podterms import anti_affinity_terms
 from sandberth.kube.resources.sandbox import Sandbox
 from sandberth.kube.resources.sandboxpool import PoolSpec

@@ -8,7 +8,7 @@ from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.building import DO_NOT_DISRUPT, SAFE_TO_EVICT, build_pod
 from sandberth.kube.podbuilding.warmpod import build_warm_pod, claim_patch
-from sandberth.kube.resources.pods import convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.kube.resources.sandboxpool import SandboxPool
 from tests.builders import a_node
 from tests.unit.control.placing.test_claims import merged

@@ -10,7 +10,7 @@ from sandberth.control.scheduling.quota import quota_demand
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.kube.podbuilding.building import build_pod, build_unplaced_pod
 from sandberth.kube.resources.constraints import RuntimeClass
-from sandberth.kube.resources.pods import PodSpecError, spec_requests
+from sandberth.kube.resources.podrequests import PodSpecError, spec_requests
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 
 SANDBOX = a_sandbox(an_image(runtimeClassName="gvisor", imagePullPolicy="Never"))

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from sandberth.core.resources import ZERO, Requests, Resources
 from sandberth.kube.api.store import Store
 from sandberth.kube.resources.nodecapacity import StoredReport
-from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.reportlines import MAX_REPORTED_SANDBOXES, parse_line
 from sandberth.reporter.snapshot import PodsByNode, report_body, take_snapshot
 

@@ -11,8 +11,8 @@ from sandberth.cli.common.checking import checked_by
 from sandberth.cli.common.durations import duration_seconds
 from sandberth.kube import names
 
-_SHORTEST_LEASE_SECONDS = 3
-_LONGEST_LEASE_SECONDS = 600
+_MIN_LEASE_SECONDS = 3
+_MAX_LEASE_SECONDS = 600
 
 
 class LogFormat(StrEnum):
@@ -69,7 +69,7 @@ def lease_seconds(text: str) -> float:
     if text.strip() in {"0", "0s"}:
         return 0.0
     seconds = duration_seconds(text)
-    if not _SHORTEST_LEASE_SECONDS <= seconds <= _LONGEST_LEASE_SECONDS:
+    if not _MIN_LEASE_SECONDS <= seconds <= _MAX_LEASE_SECONDS:
         raise typer.BadParameter(f"{text} is neither 0 nor between 3s and 10m")
     return seconds
 

@@ -60,7 +60,7 @@ def simulate(
         ScenarioName, typer.Option(metavar="NAME", help="Sets the defaults of all other options; see above.")
     ] = ScenarioName.ARTICLE,
     duration: Annotated[
-        float | None, _option(_WORK, "Seconds of a run. (article: 25)", min=0.1, max=options.LONGEST_RUN_SECONDS)
+        float | None, _option(_WORK, "Seconds of a run. (article: 25)", min=0.1, max=options.MAX_RUN_SECONDS)
     ] = None,
     rate: Annotated[str | None, _option(_WORK, "Sandboxes per second: 20, or 2/node. (article: 20)")] = None,
     arrivals: Annotated[Arrivals | None, _option(_WORK, "Arrival pattern. (article: even)")] = None,

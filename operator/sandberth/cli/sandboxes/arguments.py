@@ -10,7 +10,7 @@ from sandberth.cli.common.question import namespace_name
 from sandberth.cli.sandboxes.listing import name_of
 from sandberth.core.quantity import QuantityError, cpu_millicores, format_bytes, format_cpu, size_quantity, whole_bytes
 
-_SMALLEST_MEMORY = "6Mi"  # Like docker, require 6Mi, because a container cannot start with less memory.
+_MIN_MEMORY = "6Mi"  # Like docker, require 6Mi, because a container cannot start with less memory.
 # Matches a path that starts with a Windows drive. It does not match c:/tmp, which means /tmp in the Sandbox named "c".
 _DRIVE = re.compile(r"[A-Za-z]:\\|[A-Z]:/")
 _PORTS = re.compile(r"(?:([0-9]{0,5}):)?([0-9]{1,5})")
@@ -34,8 +34,8 @@ def memory_of(text: str) -> str:
         amount = whole_bytes(quantity)
     except QuantityError as error:
         raise typer.BadParameter(f"{text!r} is not a size such as 512Mi, 1.5Gi or 2g") from error
-    if amount < whole_bytes(_SMALLEST_MEMORY):
-        raise typer.BadParameter(f"{text!r} is {amount} bytes; give at least {_SMALLEST_MEMORY}, with its unit")
+    if amount < whole_bytes(_MIN_MEMORY):
+        raise typer.BadParameter(f"{text!r} is {amount} bytes; give at least {_MIN_MEMORY}, with its unit")
     return min(quantity, format_bytes(amount), key=len)
 
 

@@ -46,8 +46,8 @@ class _User(StrEnum):
 def _keep_alive_seconds(text: str) -> float:
     if text == "0":
         return 0
-    if duration_seconds(text) < defaults.SHORTEST_KEEP_ALIVE_SECONDS:
-        raise typer.BadParameter(f"give at least {defaults.SHORTEST_KEEP_ALIVE_SECONDS}s, or 0 to turn it off")
+    if duration_seconds(text) < defaults.MIN_KEEP_ALIVE_SECONDS:
+        raise typer.BadParameter(f"give at least {defaults.MIN_KEEP_ALIVE_SECONDS}s, or 0 to turn it off")
     return duration_seconds(text)
 
 

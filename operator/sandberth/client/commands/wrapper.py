@@ -39,8 +39,8 @@ DONE: Final = b"done\n"  # The client's short scripts print this on success.
 HAS_ENDED: Final = b"ended\n"  # The script for a timeout prints this if it finds nothing to do.
 WITHDRAWN: Final = 79  # A follower exits with this code if the command has not started, and now never will.
 PULSE_SECONDS = 10.0
-_SMALLEST_MARK_KIB = 2**40
-PROTECTED_MARK_KIB: Final = _SMALLEST_MARK_KIB - 1  # `kill.sh` waits for such a process instead of killing it.
+_MIN_MARK_KIB = 2**40
+PROTECTED_MARK_KIB: Final = _MIN_MARK_KIB - 1  # `kill.sh` waits for such a process instead of killing it.
 # Input up to this size is part of the script. It fits into a pipe, and with escapes still into one argument of printf.
 _MAX_EMBEDDED_BYTES = 32_000
 _NEEDS_ESCAPE = re.compile(rb"[^\w \n.,:;=(){}/]")
@@ -103,7 +103,7 @@ class Wrapper:
     places: tuple[str, ...] = ()
     memory: MemorySetup = field(default_factory=MemorySetup)
     token: str = field(default_factory=lambda: secrets.token_hex(16))
-    mark_kib: int = field(default_factory=lambda: _SMALLEST_MARK_KIB + secrets.randbelow(_SMALLEST_MARK_KIB))
+    mark_kib: int = field(default_factory=lambda: _MIN_MARK_KIB + secrets.randbelow(_MIN_MARK_KIB))
 
     def __post_init__(self) -> None:
         _env_arguments(self.command)  # Reject an impossible command before a shell is taken for it.

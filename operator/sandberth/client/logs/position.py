@@ -14,7 +14,7 @@ from datetime import UTC, datetime, timedelta
 
 _LINE_START = re.compile(rb"\n(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}(?:Z|[+-]\d\d:\d\d)) ")
 _SAMPLE_BYTES = 4_096
-_LONGEST_ERROR_BYTES = 1_024
+_MAX_ERROR_BYTES = 1_024
 # Timestamps in a log can be slightly out of order, so a resumed log stream starts this long before the newest timestamp
 # received.
 _DISORDER = timedelta(seconds=1)
@@ -51,7 +51,7 @@ class LogPosition:
     @property
     def node_error(self) -> str:
         """After a stream has ended, the error that the kubelet appended to it without a timestamp, or ""."""
-        _, newline, rest = self._held[-_LONGEST_ERROR_BYTES:].rpartition(b"\n")
+        _, newline, rest = self._held[-_MAX_ERROR_BYTES:].rpartition(b"\n")
         return rest.decode("utf-8", "replace") if newline and not rest[:1].isdigit() else ""
 
     def ends_with(self, line: bytes) -> bool:
@@ -98,7 +98,7 @@ class LogPosition:
 
     def _hold_undecided(self, text: bytes) -> bytes:
         """Return the text without a last line that may be the start of a timestamp or an error of the kubelet."""
-        newline = text.rfind(b"\n", -_LONGEST_ERROR_BYTES)
+        newline = text.rfind(b"\n", -_MAX_ERROR_BYTES)
         end = newline + 1 if newline >= 0 and not _LINE_START.match(text, newline) else len(text)
         self._held = text[end - 1 :]
         return text[:end]

@@ -16,16 +16,16 @@ from sandberth.core.quantity import cpu_millicores
 from sandberth.kube.podbuilding.admitted import changes_placement
 from sandberth.kube.resources.pods import PodFacts
 
-_MOST_NAMESPACES = 10_000
+_MAX_NAMESPACES = 10_000
 _UNCHANGED_PODS_TO_FORGET = 100
 _IDLE_SECONDS = 10.0
 _FIRST_ANSWER_SECONDS = 0.5
 _RETRY_SECONDS = 60.0
-_MOST_TRIES = 100
+_MAX_TRIES = 100
 _LIMIT_RANGE_SECONDS = 600.0
 _NARROW_AFFINITY_SECONDS = 600.0
-_LEAST_CPU = re.compile(r"minimum cpu usage per \w+ is ([0-9]{1,9}m?),")
-_MOST_RATIO = re.compile(r"cpu max limit to request ratio per \w+ is ([1-9][0-9]{0,8}m?),")
+_MIN_CPU_REJECTION = re.compile(r"minimum cpu usage per \w+ is ([0-9]{1,9}m?),")
+_MAX_RATIO_REJECTION = re.compile(r"cpu max limit to request ratio per \w+ is ([1-9][0-9]{0,8}m?),")
 _GATED = "cannot be set until all schedulingGates have been cleared"
 
 
@@ -59,8 +59,8 @@ class AdmissionHistory:
 
     def learn_from_rejection(self, namespace: str, message: str) -> None:
         known = self._of(namespace)
-        least = _LEAST_CPU.search(message)
-        ratio = _MOST_RATIO.search(message)
+        least = _MIN_CPU_REJECTION.search(message)
+        ratio = _MAX_RATIO_REJECTION.search(message)
         if _GATED in message:
             known.distrusted_pods = _UNCHANGED_PODS_TO_FORGET
         if least or ratio:
@@ -88,7 +88,7 @@ class AdmissionHistory:
         known = self._of(requirements.namespace)
         now_s = self._now_s()
         known.tried_s = {key: at_s for key, at_s in known.tried_s.items() if now_s - at_s < _RETRY_SECONDS}
-        if requirements in known.tried_s or len(known.tried_s) >= _MOST_TRIES:
+        if requirements in known.tried_s or len(known.tried_s) >= _MAX_TRIES:
             return False
         known.tried_s[requirements] = now_s
         return True
@@ -126,11 +126,11 @@ class AdmissionHistory:
     def _of(self, namespace: str) -> _Namespace:
         known = self._namespaces.pop(namespace, None) or _Namespace()
         self._namespaces[namespace] = known
-        if len(self._namespaces) > _MOST_NAMESPACES:
+        if len(self._namespaces) > _MAX_NAMESPACES:
             del self._namespaces[next(iter(self._namespaces))]
         return known
 
 
 def is_avoidable(message: str) -> bool:
     """Return whether a Pod may have been rejected only for what the operator added: its node or its CPU request."""
-    return bool(_GATED in message or _LEAST_CPU.search(message) or _MOST_RATIO.search(message))
+    return bool(_GATED in message or _MIN_CPU_REJECTION.search(message) or _MAX_RATIO_REJECTION.search(message))

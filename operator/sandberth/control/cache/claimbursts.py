@@ -7,7 +7,7 @@ from math import inf
 _QUIET_SECONDS = 0.1
 # Pools delay their refill while Sandboxes take warm Pods in a burst. A burst that lasts this long counts as steady
 # load, and the delay ends.
-_LONGEST_BURST_SECONDS = 5.0
+_MAX_BURST_SECONDS = 5.0
 
 
 @dataclass(slots=True)
@@ -28,4 +28,4 @@ class ClaimBursts:
 
     def is_burst(self, now_s: float) -> bool:
         """Return whether claims are under way that began only a few seconds ago."""
-        return self.is_claiming(now_s) and now_s - self._first_s < _LONGEST_BURST_SECONDS
+        return self.is_claiming(now_s) and now_s - self._first_s < _MAX_BURST_SECONDS

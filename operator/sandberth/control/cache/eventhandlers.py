@@ -18,7 +18,8 @@ from sandberth.core.placement.fleet import Node as FleetNode
 from sandberth.kube.resources.nodecapacity import FailingStarts, NodeCapacity, StoredReport
 from sandberth.kube.resources.nodes import NodeObject, node_facts
 from sandberth.kube.resources.objects import moment
-from sandberth.kube.resources.pods import NO_PLATFORM, PodFacts, decode_pod
+from sandberth.kube.resources.poddecoding import decode_pod
+from sandberth.kube.resources.pods import NO_PLATFORM, PodFacts
 
 LOG = logging.getLogger(__name__)
 

@@ -26,8 +26,8 @@ IDLE_SECONDS = 70.0
 _ENDING_SECONDS = 1.0
 _ENDING_ROUNDS = 10
 # kopf stops if a new login has already expired, as it can seem to if this machine's clock is ahead.
-_SHORTEST_LOGIN_SECONDS = 10.0
-_LONGEST_LOGIN_SECONDS = 365 * 86_400.0
+_MIN_LOGIN_SECONDS = 10.0
+_MAX_LOGIN_SECONDS = 365 * 86_400.0
 
 
 class _Endless:
@@ -129,7 +129,7 @@ async def run(
         nonlocal login
         login = await (asyncio.to_thread(access.renewed, login) if login else asyncio.to_thread(access.login))
         now = time.time()
-        until = min(max(login.renew_at, now + _SHORTEST_LOGIN_SECONDS), now + _LONGEST_LOGIN_SECONDS)
+        until = min(max(login.renew_at, now + _MIN_LOGIN_SECONDS), now + _MAX_LOGIN_SECONDS)
         session = session_for(access, login, watches)
         return kopf.AiohttpSession(
             server=access.server, aiohttp_session=session, expiration=datetime.fromtimestamp(until, UTC)

@@ -15,7 +15,7 @@ from sandberth.kube import names
 from sandberth.kube.api.kubeconfig import ClusterAccess, Login
 from sandberth.kube.api.logins import COMMON_HEADERS
 
-_SHORTEST_WATCH_SECONDS = 0.2
+_MIN_WATCH_SECONDS = 0.2
 
 
 class Watches:
@@ -46,7 +46,7 @@ class Watches:
             self._listing.remove(resource)
             self._listed(resource)
         # kopf reconnects without a pause, which would be a hot loop if every watch is closed at once.
-        await asyncio.sleep(self._opened_s.get(resource, -inf) + _SHORTEST_WATCH_SECONDS - time.monotonic())
+        await asyncio.sleep(self._opened_s.get(resource, -inf) + _MIN_WATCH_SECONDS - time.monotonic())
         self._opened_s[resource] = time.monotonic()
         return await send(request)
 

@@ -12,8 +12,8 @@ from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
 # Both limits apply to each namespace. The first is lower, so that Pods which no node type holds leave room for others.
-MOST_OF_ONE_SIZE = 500
-MOST_IN_ALL = 1000
+MAX_UNBOUND_OF_ONE_SIZE = 500
+MAX_UNBOUND_IN_NAMESPACE = 1000
 _RECHECK_SECONDS = 30.0
 
 
@@ -36,7 +36,13 @@ class UnboundPods:
 
     def allowance(self, namespace: str, size: Resources) -> int:
         """Return how many more Pods of this size the namespace may get. Creates in flight are not counted."""
-        return max(0, min(MOST_OF_ONE_SIZE - self._counts[namespace, size], MOST_IN_ALL - self._counts[namespace]))
+        return max(
+            0,
+            min(
+                MAX_UNBOUND_OF_ONE_SIZE - self._counts[namespace, size],
+                MAX_UNBOUND_IN_NAMESPACE - self._counts[namespace],
+            ),
+        )
 
     async def is_permitted(self) -> bool:
         """Return whether the operator may mark and bind Pods. Raises ApiError or Unreachable."""

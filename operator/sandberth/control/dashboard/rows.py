@@ -39,7 +39,7 @@ class Row(NamedTuple):
 
 
 FIELDS = Row._fields
-_LARGEST = 2**63 - 1  # The dashboard clamps numbers to 64 bits, which a faulty report may exceed.
+_MAX_NUMBER = 2**63 - 1  # The dashboard clamps numbers to 64 bits, which a faulty report may exceed.
 # Four CPU totals of a node: Pods listed in the node's load report, Pods not listed there yet, Pods being created, and
 # the total that the report itself states.
 _Sums = tuple[int, int, int, int | None]
@@ -106,4 +106,4 @@ def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float, pool_ui
         account.warm,
         account.score.warm_cpu,
     )
-    return Row._make(min(cell, _LARGEST) if isinstance(cell, int) else cell for cell in cells)
+    return Row._make(min(cell, _MAX_NUMBER) if isinstance(cell, int) else cell for cell in cells)

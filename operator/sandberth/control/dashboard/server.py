@@ -18,7 +18,7 @@ from aiohttp import web
 from sandberth.control.dashboard.newest import Newest
 from sandberth.core.errors import SandberthError
 
-MOST_WATCHERS = 16
+MAX_WATCHERS = 16
 _SLOW_SECONDS = 10.0  # A browser that reads nothing for this long is disconnected.
 _STOP_SECONDS = 0.1
 _OWN_FETCHES = frozenset({"same-origin", "none"})
@@ -89,8 +89,8 @@ class DashboardServer:
         return web.Response(text=self._page, content_type="text/html", charset="utf-8")
 
     async def _stream(self, request: web.Request) -> web.StreamResponse:
-        if self.watchers >= MOST_WATCHERS:
-            return web.Response(text=f"{MOST_WATCHERS} dashboards are already open\n", status=503)
+        if self.watchers >= MAX_WATCHERS:
+            return web.Response(text=f"{MAX_WATCHERS} dashboards are already open\n", status=503)
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         self.watchers += 1
         try:

@@ -36,7 +36,7 @@ from sandberth.kube.resources.pods import PodFacts
 LOG = logging.getLogger(__name__)
 _WORKERS = 4
 _FORBIDDEN_RETRY_SECONDS = 5.0
-_LONGEST_PAUSE_SECONDS = 5.0
+_MAX_PAUSE_SECONDS = 5.0
 # A namespace is reconciled after this delay, which limits writes if another program keeps editing its NetworkPolicies.
 _DELAY_SECONDS = 0.05
 _APPLY_RBAC = "apply the RBAC of this version (rbac-operator.yaml, or helm upgrade)"
@@ -168,7 +168,7 @@ class NetworkController:
             await self._reconcile(namespace)
         except SandberthError as error:
             failures = self._failures[namespace] = self._failures.get(namespace, 0) + 1
-            pause = pause_seconds(failures, self._state.rng, first=0.2, longest=_LONGEST_PAUSE_SECONDS)
+            pause = pause_seconds(failures, self._state.rng, first=0.2, longest=_MAX_PAUSE_SECONDS)
             self.queue.add_after(namespace, pause)
             level = logging.WARNING if failures == 1 else logging.DEBUG
             LOG.log(level, "The NetworkPolicies of namespace %s cannot be written: %s; retrying.", namespace, error)

@@ -15,7 +15,8 @@ from sandberth.core.placement.fleet import Node
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.podbuilding.admitted import as_admitted
-from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
 # A node at its ceiling opens briefly whenever a Sandbox ends. The label stays this long, so that it does not flap.
@@ -23,7 +24,7 @@ HOLD_SECONDS = 30.0
 _ROUND_SECONDS = 1.0
 _PAUSE_FACTOR = 19  # The pause after a round, as a multiple of its CPU time.
 _RETRY_SECONDS = 10.0
-_MOST_KINDS = 64
+_MAX_KINDS = 64
 
 
 class FullNodes:
@@ -48,7 +49,7 @@ class FullNodes:
         """Note which nodes are full now, and return the Pods that must gain or lose the label."""
         state = self._state
         now_s = self._state.now_s()
-        kinds = list(islice(dict.fromkeys(self._waiting.values()), _MOST_KINDS))
+        kinds = list(islice(dict.fromkeys(self._waiting.values()), _MAX_KINDS))
         parameters = state.flags.parameters
         for pod in self._labelled.values():
             self._full_at_s.setdefault(pod.node_name, now_s)  # An earlier leader has marked it.

@@ -26,7 +26,7 @@ _LOAD_WRITES_PER_TICK = 4
 _BURST_PODS = 20
 _BURST_SECONDS = 3.0
 _BACKLOG = 16  # Node status writes pause while this many new Sandboxes are waiting for their first status.
-_LONGEST_PAUSE_SECONDS = 30.0
+_MAX_PAUSE_SECONDS = 30.0
 
 
 class NodeStatusWriter:
@@ -76,7 +76,7 @@ class NodeStatusWriter:
     def _advance_round(self, now_s: float) -> list[str]:
         if self._backlog() < _BACKLOG:
             self._no_backlog_at_s = now_s
-        elif now_s - self._no_backlog_at_s < _LONGEST_PAUSE_SECONDS:
+        elif now_s - self._no_backlog_at_s < _MAX_PAUSE_SECONDS:
             return []
         self._position = (self._position + 1) % _TICKS_PER_ROUND
         return list(self._state.fleet.nodes)[self._position :: _TICKS_PER_ROUND]

@@ -23,7 +23,7 @@ LOG = logging.getLogger(__name__)
 _FAILED = "FailedCreatePodSandBox"
 _ABOUT_NETWORK = re.compile("network|address", re.IGNORECASE)  # Otherwise the container runtime has failed.
 _FIRST_CHECK_SECONDS = 3.0
-_LONGEST_CHECK_SECONDS = 300.0
+_MAX_CHECK_SECONDS = 300.0
 _ROUND_SECONDS = 1.0
 _PAUSE_FACTOR = 9  # The pause after a round of lists, as a multiple of its duration.
 
@@ -56,7 +56,7 @@ class StuckPods:
         for uid, wait in self._waits.items():
             if wait.check_at_s <= now_s and (pod := self._state.stores.pods.get(uid)) is not None:
                 by_namespace.setdefault(pod.namespace, []).append(pod)
-                pause = min((now_s - wait.since_s) / 3, _LONGEST_CHECK_SECONDS)
+                pause = min((now_s - wait.since_s) / 3, _MAX_CHECK_SECONDS)
                 self._waits[uid] = wait._replace(check_at_s=now_s + pause)
         for namespace, pods in by_namespace.items():
             try:

@@ -23,7 +23,8 @@ from sandberth.kube.api.paths import pod_path
 from sandberth.kube.podbuilding.building import pod_metadata
 from sandberth.kube.podbuilding.template import scheduler_fields, volume_claims
 from sandberth.kube.resources.constraints import constraints_of
-from sandberth.kube.resources.pods import PodFacts, PodSpecError
+from sandberth.kube.resources.podrequests import PodSpecError
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.podterms import anti_affinity_terms, spread_terms
 
 # These phrases of kube-scheduler's messages mean that other Pods are in the way, or use up volumes or devices.

@@ -12,7 +12,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange
 from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
 from sandberth.control.pools.inventory import Inventory, problem_of, take_inventory
-from sandberth.control.pools.memory import PoolMemory, Problem
+from sandberth.control.pools.notes import PoolNotes, Problem
 from sandberth.control.pools.preemption import Preemption, WaitingSandboxes
 from sandberth.control.pools.refill import Refill
 from sandberth.control.pools.status import write_status
@@ -57,7 +57,7 @@ class PoolController:
     def __init__(self, state: State, handlers: EventHandlers, sandboxes: WaitingSandboxes) -> None:
         self._state = state
         self._is_active = False
-        self._memories: dict[str, PoolMemory] = {}
+        self._notes: dict[str, PoolNotes] = {}
         self._templates: dict[str, _CheckedTemplate] = {}
         self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._lane_of)
         self._ownerless: WorkQueue[str] = WorkQueue(self._delete_ownerless)
@@ -126,8 +126,8 @@ class PoolController:
         if old is None or (new is not None and not new.terminal):
             return
         for cached in self._state.warm.pools.get(old.namespace, {}).values():
-            memory = self._memories.get(cached.pool.uid)
-            backoff = None if memory is None else memory.backoff
+            notes = self._notes.get(cached.pool.uid)
+            backoff = None if notes is None else notes.backoff
             if backoff is not None and backoff.problem and backoff.problem.reason == PlacedReason.QUOTA_EXCEEDED:
                 backoff.rejections = 1
                 backoff.retry_at_s = min(backoff.retry_at_s, self._state.now_s() + 2.0)
@@ -157,46 +157,46 @@ class PoolController:
 
     async def reconcile(self, uid: str) -> None:
         """Take the next step for this pool, which may be deleted."""
-        memory = self._memories.setdefault(uid, PoolMemory())
+        notes = self._notes.setdefault(uid, PoolNotes())
         try:
-            await self._reconcile(uid, memory)
-            memory.errors = 0
+            await self._reconcile(uid, notes)
+            notes.errors = 0
         except SandberthError as error:
             pool = self._state.stores.pools.get(uid)
             LOG.info("SandboxPool %s: %s; retrying.", f"{pool.metadata.namespace}/{pool.name}" if pool else uid, error)
-            memory.errors += 1
-            self.queue.add_after(uid, pause_after(error, memory.errors, self._state.rng))
+            notes.errors += 1
+            self.queue.add_after(uid, pause_after(error, notes.errors, self._state.rng))
 
-    async def _reconcile(self, uid: str, memory: PoolMemory) -> None:
+    async def _reconcile(self, uid: str, notes: PoolNotes) -> None:
         state = self._state
-        if memory.creates and state.now_s() >= memory.backoff.retry_at_s:
+        if notes.creates and state.now_s() >= notes.backoff.retry_at_s:
             # Repeat unanswered Pod create requests even if the pool is deleted, because the node capacity reserved for
             # them is not released until they get a response.
-            await self._refill.send(uid, memory)
+            await self._refill.send(uid, notes)
         pool = state.stores.pools.get(uid)
         left = None
         if pool is None:
-            await self._clean_up_deleted(uid, memory)
+            await self._clean_up_deleted(uid, notes)
         elif isinstance(pool, UnreadablePool):
-            memory.backoff.problem = Problem(
+            notes.backoff.problem = Problem(
                 PoolReason.INVALID_TEMPLATE, f"the SandboxPool cannot be read: {pool.problem}"
             )
-            left = await write_status(state, pool, memory, Inventory(0), None)
+            left = await write_status(state, pool, notes, Inventory(0), None)
         elif pool.deletion_timestamp is None:
-            left = await self._maintain(state.warm.pools[pool.metadata.namespace][pool.name], memory)
-        if uid in self._memories:
-            backoff = memory.backoff.retry_at_s - state.now_s()
+            left = await self._maintain(state.warm.pools[pool.metadata.namespace][pool.name], notes)
+        if uid in self._notes:
+            backoff = notes.backoff.retry_at_s - state.now_s()
             self.queue.add_after(uid, min(each for each in (left or 0, backoff, _RECHECK_SECONDS) if each > 0))
 
-    async def _maintain(self, cached: CachedPool, memory: PoolMemory) -> float | None:
+    async def _maintain(self, cached: CachedPool, notes: PoolNotes) -> float | None:
         """Bring a pool closer to its spec. Return the seconds until its status can be written, if that must wait."""
         state = self._state
         pool = cached.pool
-        if memory.generation != pool.metadata.generation:
-            memory.start_over(pool.metadata.generation)
+        if notes.generation != pool.metadata.generation:
+            notes.start_over(pool.metadata.generation)
         template = await self._load_template(cached)
         if isinstance(template, str):
-            memory.backoff.problem = Problem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template}")
+            notes.backoff.problem = Problem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template}")
             shape = template_shape(state, cached)
             for pod in tuple(state.warm.by_pool.get(pool.uid, {}).values()):
                 # A pool's template can become invalid after Pods were built from it, because its validity depends on
@@ -209,26 +209,26 @@ class PoolController:
                     and not state.warm.is_held(pod.uid)
                 ):
                     state.warm.discard(pod.uid)
-            inventory = take_inventory(state, pool, memory, None, None)
+            inventory = take_inventory(state, pool, notes, None, None)
         else:
-            inventory = take_inventory(state, pool, memory, template.digest, template.requirements)
+            inventory = take_inventory(state, pool, notes, template.digest, template.requirements)
         cached.outdated = frozenset(pod.uid for pod in inventory.outdated)
         why = next(map(problem_of, inventory.failed), "") or "it was not ready within lifetime.startDeadlineSeconds"
-        memory.backoff.count_failed_pods(inventory.failed, why, state.now_s(), state.rng)
+        notes.backoff.count_failed_pods(inventory.failed, why, state.now_s(), state.rng)
         unwanted = [
             *inventory.failed,
             *inventory.useless,
             *inventory.take_surplus(),
-            *_take_blocking(memory, inventory),
+            *_take_blocking(notes, inventory),
         ]
         if isinstance(template, Template):
-            unwanted += self._refill.take_misplaced(template, memory, inventory)
-        await self._delete(memory, unwanted)
+            unwanted += self._refill.take_misplaced(template, notes, inventory)
+        await self._delete(notes, unwanted)
         if isinstance(template, Template):
-            await self._refill.fill(template, memory, inventory)
-            if inventory.missing and not inventory.starting and memory.backoff.retry_at_s <= state.now_s():
+            await self._refill.fill(template, notes, inventory)
+            if inventory.missing and not inventory.starting and notes.backoff.retry_at_s <= state.now_s():
                 self._enqueue_soon(pool.uid)
-        return await write_status(state, pool, memory, inventory, cached)
+        return await write_status(state, pool, notes, inventory, cached)
 
     async def _load_template(self, cached: CachedPool) -> Template | str:
         """Return the checked template, or why it is invalid. The check may read other objects, so it is cached."""
@@ -256,27 +256,27 @@ class PoolController:
         requirements = replace(self._state.admission.within_limit_range(verdict.requirements), warm=True)
         return unsupported_field(pool.sandbox, pool.spec) or Template(pool, shape.digest, requirements, version.network)
 
-    async def _delete(self, memory: PoolMemory, pods: Iterable[PodFacts]) -> None:
+    async def _delete(self, notes: PoolNotes, pods: Iterable[PodFacts]) -> None:
         """Stop offering warm Pods to Sandboxes, and delete one batch. Its watch events trigger the next batch."""
         warm = self._state.warm
         due = []
-        memory.deleted = {uid: version for uid, version in memory.deleted.items() if uid in warm.pods}
+        notes.deleted = {uid: version for uid, version in notes.deleted.items() if uid in warm.pods}
         for pod in pods:
             if pod.uid not in warm.discarded:
                 warm.discard(pod.uid)
-            if memory.deleted.get(pod.uid) != pod.resource_version and not self._preemption.is_deleting(pod.uid):
+            if notes.deleted.get(pod.uid) != pod.resource_version and not self._preemption.is_deleting(pod.uid):
                 due.append(pod)
         await asyncio.gather(*map(self._state.api.delete_warm_pod, due[:_DELETES_AT_ONCE]))
-        memory.deleted |= {pod.uid: pod.resource_version for pod in due[:_DELETES_AT_ONCE]}
+        notes.deleted |= {pod.uid: pod.resource_version for pod in due[:_DELETES_AT_ONCE]}
 
-    async def _clean_up_deleted(self, uid: str, memory: PoolMemory) -> None:
+    async def _clean_up_deleted(self, uid: str, notes: PoolNotes) -> None:
         """Delete the Pods of a deleted pool. The garbage collector does not if the CRD is deleted too."""
         warm = self._state.warm
         pods = [pod for pod in warm.by_pool.get(uid, {}).values() if not pod.deleting]
-        if pods and (memory.generation or await self._confirm_deleted(pods[0])):
-            await self._delete(memory, (pod for pod in pods if not warm.is_held(pod.uid)))
-        elif not memory.creates:
-            del self._memories[uid]
+        if pods and (notes.generation or await self._confirm_deleted(pods[0])):
+            await self._delete(notes, (pod for pod in pods if not warm.is_held(pod.uid)))
+        elif not notes.creates:
+            del self._notes[uid]
             self._templates.pop(uid, None)
 
     async def _delete_ownerless(self, uid: str) -> None:
@@ -296,20 +296,20 @@ class PoolController:
         return found is None or found["metadata"]["uid"] != pod.controller_uid
 
 
-def _take_blocking(memory: PoolMemory, inventory: Inventory) -> list[PodFacts]:
+def _take_blocking(notes: PoolNotes, inventory: Inventory) -> list[PodFacts]:
     """Take Pods to delete early, to make room for their replacements. Give up if that has not helped."""
-    reason = None if memory.backoff.problem is None else memory.backoff.problem.reason
+    reason = None if notes.backoff.problem is None else notes.backoff.problem.reason
     if reason not in _NO_CAPACITY or inventory.starting or inventory.terminating or inventory.useless:
         return []
     blocking = [pod for pod in inventory.outdated if pod.uid in inventory.blocking]
     if reason == PlacedReason.QUOTA_EXCEEDED:
         blocking += inventory.unclaimable
     taken = blocking[: inventory.surge]
-    if not taken or memory.deleted_blocking >= max(2 * inventory.surge, inventory.wanted // 2):
+    if not taken or notes.deleted_blocking >= max(2 * inventory.surge, inventory.wanted // 2):
         return []
     uids = {pod.uid for pod in taken}
     inventory.outdated = [pod for pod in inventory.outdated if pod.uid not in uids]
     inventory.unclaimable = [pod for pod in inventory.unclaimable if pod.uid not in uids]
-    memory.deleted_blocking += len(taken)
-    memory.backoff.problem = None
+    notes.deleted_blocking += len(taken)
+    notes.backoff.problem = None
     return taken

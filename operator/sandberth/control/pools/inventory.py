@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import is_ready
-from sandberth.control.pools.memory import PoolMemory
+from sandberth.control.pools.notes import PoolNotes
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.pressure import exceeds_ceiling
@@ -14,7 +14,7 @@ from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
 from sandberth.kube.resources.sandboxpool import SandboxPool
 
 _SURGE_DIVISOR = 10
-_MOST_MOVES = 2
+_MAX_MOVES = 2
 _CEILING_SECONDS = 30.0  # A burst of young Sandboxes closes a node only briefly.
 
 
@@ -77,7 +77,7 @@ class Inventory:
 
 
 def take_inventory(
-    state: State, pool: SandboxPool, memory: PoolMemory, digest: str | None, requirements: Requirements | None
+    state: State, pool: SandboxPool, notes: PoolNotes, digest: str | None, requirements: Requirements | None
 ) -> Inventory:
     """Group a pool's Pods by state. `digest` and `requirements` describe its template, or are None if it is invalid."""
     warm = state.warm
@@ -85,19 +85,19 @@ def take_inventory(
     max_age = pool.spec.max_age_seconds
     pods = [pod for pod in warm.by_pool.get(pool.uid, {}).values() if pod.namespace == pool.metadata.namespace]
     pods.sort(key=slot_of)
-    memory.ready_s = {
-        pod.uid: memory.ready_s.get(pod.uid) or (now_s if pod.uid in memory.created_s else _created_s(state, pod))
+    notes.ready_s = {
+        pod.uid: notes.ready_s.get(pod.uid) or (now_s if pod.uid in notes.created_s else _created_s(state, pod))
         for pod in pods
         if is_ready(pod)
     }
-    memory.created_s = {pod.uid: memory.created_s.get(pod.uid) or _created_s(state, pod) for pod in pods}
-    memory.created_s |= {pod.uid: now_s for pod in pods if pod.unbound}  # The start deadline begins with the binding.
-    memory.last_slot = max(memory.last_slot, pool.status.last_slot, *map(slot_of, pods[-1:]))
+    notes.created_s = {pod.uid: notes.created_s.get(pod.uid) or _created_s(state, pod) for pod in pods}
+    notes.created_s |= {pod.uid: now_s for pod in pods if pod.unbound}  # The start deadline begins with the binding.
+    notes.last_slot = max(notes.last_slot, pool.status.last_slot, *map(slot_of, pods[-1:]))
     inventory = Inventory(pool.spec.ready)
     for pod in pods:
         if warm.is_held(pod.uid):
             continue
-        age = now_s - memory.created_s[pod.uid]
+        age = now_s - notes.created_s[pod.uid]
         is_current = pod.warm is not None and pod.warm.digest == digest
         is_renewed = pod.warm is not None and pod.warm.restarted_at == pool.restarted_at
         if pod.deleting:
@@ -109,7 +109,7 @@ def take_inventory(
         elif pod.uid in warm.discarded or not _has_usable_node(state, pod, requirements if is_current else None):
             inventory.useless.append(pod)
         elif is_ready(pod):
-            is_fresh = is_current and is_renewed and now_s - memory.ready_s[pod.uid] < max_age
+            is_fresh = is_current and is_renewed and now_s - notes.ready_s[pod.uid] < max_age
             (inventory.ready if is_fresh else inventory.outdated).append(pod)
         elif not is_current:
             inventory.useless.append(pod)
@@ -117,33 +117,33 @@ def take_inventory(
             inventory.failed.append(pod)
         else:
             inventory.starting.append(pod)
-    _take_stuck(inventory, memory)
+    _take_stuck(inventory, notes)
     if requirements is not None:
-        _take_unclaimable(state, inventory, memory, requirements)
+        _take_unclaimable(state, inventory, notes, requirements)
     inventory.blocking = {pod.uid for pod in inventory.outdated if _has_usable_node(state, pod, requirements)}
     return inventory
 
 
-def _take_stuck(inventory: Inventory, memory: PoolMemory) -> None:
+def _take_stuck(inventory: Inventory, notes: PoolNotes) -> None:
     """Count the Pods that their nodes cannot start as failed, unless the template seems to fail everywhere."""
     if inventory.ready:
-        memory.moves = 0
+        notes.moves = 0
     stuck = {pod.uid: pod for pod in inventory.starting if pod.start_failure and not pod.ran}
-    if stuck and memory.moves < _MOST_MOVES:
-        memory.moves += 1
+    if stuck and notes.moves < _MAX_MOVES:
+        notes.moves += 1
         inventory.failed += stuck.values()
         inventory.starting = [pod for pod in inventory.starting if pod.uid not in stuck]
 
 
-def _take_unclaimable(state: State, inventory: Inventory, memory: PoolMemory, requirements: Requirements) -> None:
+def _take_unclaimable(state: State, inventory: Inventory, notes: PoolNotes, requirements: Requirements) -> None:
     now_s = state.now_s()
     nodes = filter(None, map(state.fleet.by_name, {pod.node_name for pod in inventory.ready}))
-    memory.at_ceiling_since_s = {
-        node.facts.name: memory.at_ceiling_since_s.get(node.facts.name, now_s)
+    notes.at_ceiling_since_s = {
+        node.facts.name: notes.at_ceiling_since_s.get(node.facts.name, now_s)
         for node in nodes
         if exceeds_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False)
     }
-    closed = {name for name, since_s in memory.at_ceiling_since_s.items() if now_s - since_s >= _CEILING_SECONDS}
+    closed = {name for name, since_s in notes.at_ceiling_since_s.items() if now_s - since_s >= _CEILING_SECONDS}
     inventory.unclaimable = inventory.take_ready([pod for pod in inventory.ready if pod.node_name in closed])
 
 

@@ -26,7 +26,8 @@ from sandberth.kube.api.paths import pod_path, quota_path
 from sandberth.kube.api.retries import pause_after
 from sandberth.kube.podbuilding.template import scheduler_fields, volume_claims
 from sandberth.kube.resources.constraints import constraints_of
-from sandberth.kube.resources.pods import PodFacts, PodSpecError
+from sandberth.kube.resources.podrequests import PodSpecError
+from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
 _INTERVAL_SECONDS = 0.1
@@ -34,7 +35,7 @@ _INTERVAL_SECONDS = 0.1
 _PAUSE_FACTOR = 19
 # One round of preemption considers at most this many unschedulable Pods. The same limit applies separately to Sandboxes
 # that wait for a node, and to those that wait for quota.
-_MOST_DEMANDS = 100
+_MAX_DEMANDS = 100
 _SHORTAGE = re.compile("Insufficient |Too many pods|free ports")  # Matches kube-scheduler's messages about a shortage.
 # Preemption stops making room for a Pod that stays unbound this long although a node has room for it. kube-scheduler
 # retries within 10 s, so something else must block the Pod.
@@ -139,7 +140,7 @@ class Preemption:
             self.kept = set()
             return 0.0
         due = (each for each in reversed(self._unschedulable.values()) if each.ignored_until_s <= state.now_s())
-        waiting = list(islice(due, _MOST_DEMANDS))
+        waiting = list(islice(due, _MAX_DEMANDS))
         await asyncio.gather(*(self._read(each) for each in waiting if each.demand is None))
         others = [*await self.conflicts.choose_victims(), *await self._choose_for_quota()]
         began_s = time.process_time()
@@ -181,7 +182,7 @@ class Preemption:
         state = self._state
         now_s = self._state.now_s()
         plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of, now_s=now_s)
-        for demand in self._sandboxes.without_node()[-_MOST_DEMANDS:]:
+        for demand in self._sandboxes.without_node()[-_MAX_DEMANDS:]:
             plan.add(demand)
         for each in reversed(pods):
             has_room = each.pod.uid in self._unschedulable and each.demand is not None and plan.add(each.demand)
@@ -210,7 +211,7 @@ class Preemption:
             since_s = self._quota_freed_s.get(namespace, now_s - _QUOTA_KEPT_SECONDS) + _QUOTA_LAG_SECONDS
             rejections = self._sandboxes.over_quota(namespace, since_s)
             due = ((uid, text) for uid, text in rejections if tries.get(uid, untried).may_try_again(text, now_s))
-            messages = dict(islice(due, _MOST_DEMANDS))
+            messages = dict(islice(due, _MAX_DEMANDS))
             for name in set(map(quota_name, messages.values())) - {""}:
                 spec = await self._read_quota(namespace, name)
                 pods = [pod for pod in warm.pods.values() if pod.namespace == namespace and counts_warm_pod(spec, pod)]

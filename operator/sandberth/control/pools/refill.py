@@ -10,7 +10,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.pools import sparenodes
 from sandberth.control.pools.asking import ask_for_nodes
 from sandberth.control.pools.inventory import Inventory
-from sandberth.control.pools.memory import PoolMemory, Problem
+from sandberth.control.pools.notes import PoolNotes, Problem
 from sandberth.control.pools.preemption import Preemption
 from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.admission import RECHECK_SECONDS
@@ -53,60 +53,60 @@ class Refill:
         self._binder = binder
         self._preemption = preemption
 
-    async def fill(self, template: Template, memory: PoolMemory, inventory: Inventory) -> None:
+    async def fill(self, template: Template, notes: PoolNotes, inventory: Inventory) -> None:
         """Create some of the missing Pods, unless the pool must wait."""
         pool = template.pool
-        if memory.creates or self._state.now_s() < memory.backoff.retry_at_s:
+        if notes.creates or self._state.now_s() < notes.backoff.retry_at_s:
             return
-        memory.backoff.problem = None
+        notes.backoff.problem = None
         if pool.spec.on_claim and (inventory.missing or inventory.starting):
-            await self._ensure_launcher(pool, memory)
+            await self._ensure_launcher(pool, notes)
         if not inventory.missing:
-            memory.lacks_nodes_since_s = inf
-        if memory.backoff.problem is not None or not inventory.missing:
+            notes.lacks_nodes_since_s = inf
+        if notes.backoff.problem is not None or not inventory.missing:
             return
         if inventory.unbound and not await self._state.unbound.is_permitted():
             for pod in inventory.unbound:
                 self._state.warm.discard(pod.uid)
             return
         if len(inventory.unbound) >= inventory.missing and not inventory.bindable:
-            self._wait(memory, Problem(PlacedReason.SCHEDULING_GATED, "admission gave its Pods a scheduling gate"))
+            self._wait(notes, Problem(PlacedReason.SCHEDULING_GATED, "admission gave its Pods a scheduling gate"))
             return
         if obstacle := self._state.networks.prepare(pool.metadata.namespace, template.network):
             reason = PoolReason.FILLING if obstacle.is_brief else obstacle.reason
-            self._wait(memory, Problem(reason, obstacle.message))
+            self._wait(notes, Problem(reason, obstacle.message))
             return
         if self._preemption.needs_quota(pool.metadata.namespace) or self._preemption.conflicts.is_paused(pool.uid):
-            self._wait(memory, _GIVING_WAY)
+            self._wait(notes, _GIVING_WAY)
             return
-        if (decision := self._place(template, memory, inventory)) is not None:
-            self._wait(memory, problem := self._no_node(template, decision))
+        if (decision := self._place(template, notes, inventory)) is not None:
+            self._wait(notes, problem := self._no_node(template, decision))
             if problem is not _GIVING_WAY and Rejection.STARTING not in decision.rejected:
-                await ask_for_nodes(self._state, template, memory, inventory)
-        await self.send(pool.uid, memory)
+                await ask_for_nodes(self._state, template, notes, inventory)
+        await self.send(pool.uid, notes)
 
-    async def send(self, uid: str, memory: PoolMemory) -> None:
+    async def send(self, uid: str, notes: PoolNotes) -> None:
         """Send the pool's creates and bindings. Those that get no response are kept for a retry."""
-        results = await asyncio.gather(*(self._send(uid, memory, create) for create in memory.creates))
-        memory.creates = [create for create in memory.creates if create.open_request is not None]
+        results = await asyncio.gather(*(self._send(uid, notes, create) for create in notes.creates))
+        notes.creates = [create for create in notes.creates if create.open_request is not None]
         if (error := next(filter(None, results), None)) is None:
-            memory.backoff.rejections = 0
-        elif "violates PodSecurity" in str(error) and memory.non_root_until_s <= self._state.now_s():
-            memory.non_root_until_s = self._state.now_s() + RECHECK_SECONDS
+            notes.backoff.rejections = 0
+        elif "violates PodSecurity" in str(error) and notes.non_root_until_s <= self._state.now_s():
+            notes.non_root_until_s = self._state.now_s() + RECHECK_SECONDS
         else:
-            self._back_off(memory, error)
+            self._back_off(notes, error)
 
-    def take_misplaced(self, template: Template, memory: PoolMemory, inventory: Inventory) -> list[PodFacts]:
+    def take_misplaced(self, template: Template, notes: PoolNotes, inventory: Inventory) -> list[PodFacts]:
         """Remove and return the ready Pods that should be replaced because their node is spare."""
         state = self._state
         if not inventory.ready:
-            memory.spare_since_s = {}
+            notes.spare_since_s = {}
             return []
         requirements = self._as_admitted(template.requirements, inventory.ready[-1])
-        unusable = memory.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(template.pool)
-        return sparenodes.take_pods(state, requirements, memory, inventory, frozenset(unusable))
+        unusable = notes.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(template.pool)
+        return sparenodes.take_pods(state, requirements, notes, inventory, frozenset(unusable))
 
-    async def _send(self, uid: str, memory: PoolMemory, create: Attempts) -> SandberthError | None:
+    async def _send(self, uid: str, notes: PoolNotes, create: Attempts) -> SandberthError | None:
         try:
             pod = await self._binder.send(uid, create)
         except NameTaken:
@@ -115,13 +115,13 @@ class Refill:
         except (Rejected, Unanswered) as failure:
             return failure.error
         if pod is not None and not pod.node_name and pod.unbound is None and not pod.deleting:
-            self._wait(memory, _TAKEN_OVER, _TAKEN_OVER_SECONDS)
+            self._wait(notes, _TAKEN_OVER, _TAKEN_OVER_SECONDS)
         elif pod is not None and pod.unbound is None:
-            memory.deleted_blocking = 0
-            memory.created_s[pod.uid] = self._state.now_s()
+            notes.deleted_blocking = 0
+            notes.created_s[pod.uid] = self._state.now_s()
         return None
 
-    def _batch_size(self, memory: PoolMemory, inventory: Inventory) -> int:
+    def _batch_size(self, notes: PoolNotes, inventory: Inventory) -> int:
         """Return how many Pods to create now. Unless the pool runs low, its creates must not delay any Sandbox."""
         claims = self._state.warm.claims
         now_s = self._state.now_s()
@@ -129,25 +129,25 @@ class Refill:
         if not is_low and claims.is_burst(now_s):
             return 0
         is_busy = self._state.api.creates.in_flight or claims.is_claiming(now_s)
-        return 1 if memory.backoff.rejections or (is_busy and not is_low) else min(inventory.missing, _CREATES_AT_ONCE)
+        return 1 if notes.backoff.rejections or (is_busy and not is_low) else min(inventory.missing, _CREATES_AT_ONCE)
 
-    def _place(self, template: Template, memory: PoolMemory, inventory: Inventory) -> NodeChoice | None:
+    def _place(self, template: Template, notes: PoolNotes, inventory: Inventory) -> NodeChoice | None:
         """Reserve nodes for some Pods, the unbound ones first. Return the decision if there is no node for any."""
         state = self._state
         pool = template.pool
         starting = Counter(pod.node_uid for pod in inventory.starting if pod.phase == "Pending")
-        unusable = memory.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(pool)
+        unusable = notes.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(pool)
         # Admission may add containers or requests to a Pod, so a pool first creates a single Pod to learn its real
         # size.
         example = next(chain(reversed(inventory.starting), reversed(inventory.ready)), None)
         requirements = template.requirements if example is None else self._as_admitted(template.requirements, example)
-        count = 1 if example is None else self._batch_size(memory, inventory)
+        count = 1 if example is None else self._batch_size(notes, inventory)
         pods: list[PodFacts | None] = [*inventory.bindable[:count]]
         if pods:  # Admission may allow more nodes, but a pool keeps its Pods only on those that its template allows.
             unusable |= {uid for uid, node in state.fleet.nodes.items() if not admits(node, requirements)}
         pods += [None] * min(count - len(pods), inventory.missing - len(inventory.unbound))
         for pod in pods:
-            slot = template.next_slot(state, memory) if pod is None else slot_of(pod)
+            slot = template.next_slot(state, notes) if pod is None else slot_of(pod)
             needs = requirements if pod is None else as_admitted(requirements, pod)
             busy = {uid for uid, count in starting.items() if count >= MAX_STARTING_PER_NODE}
             if busy:  # Wait for the busy nodes rather than keep a spare one alive.
@@ -156,11 +156,11 @@ class Refill:
             while (decision := choose(request)).chosen and self._preemption.keep_from_pool(needs, decision.chosen.node):
                 request = replace(request, kept=request.kept | {decision.chosen.node.facts.uid})
             if decision.chosen is None:
-                return None if busy or memory.creates else decision
+                return None if busy or notes.creates else decision
             state.metrics.count_image(reserve(request, pool.attempt_id(slot), decision.chosen.node))
-            memory.last_slot = max(slot, memory.last_slot)
+            notes.last_slot = max(slot, notes.last_slot)
             starting[decision.chosen.node.facts.uid] += 1
-            memory.creates.append(self._request(template, memory, decision.chosen.node, pod))
+            notes.creates.append(self._request(template, notes, decision.chosen.node, pod))
         return None
 
     def _as_admitted(self, requirements: Requirements, example: PodFacts) -> Requirements:
@@ -181,11 +181,11 @@ class Refill:
         supported = launcher.ARCHITECTURES
         return {uid for uid, node in nodes.items() if node.facts.labels.get(ARCHITECTURE_LABEL) not in supported}
 
-    def _request(self, template: Template, memory: PoolMemory, node: Node, pod: PodFacts | None) -> Attempts:
+    def _request(self, template: Template, notes: PoolNotes, node: Node, pod: PodFacts | None) -> Attempts:
         state = self._state
-        slot = memory.last_slot if pod is None else slot_of(pod)
+        slot = notes.last_slot if pod is None else slot_of(pod)
         percent = node.overcommit_percent(state.flags.best_of_k_max_overcommit)
-        body = template.build(state, memory, node.facts, percent) if pod is None else binding(pod, node.facts)
+        body = template.build(state, notes, node.facts, percent) if pod is None else binding(pod, node.facts)
         attempt_id = template.pool.attempt_id(slot)
         pod_uid = "" if pod is None else pod.uid
         return Attempts(state.now_s(), OpenRequest(slot, attempt_id, node.facts.name, body, binds_pod_uid=pod_uid))
@@ -198,27 +198,27 @@ class Refill:
             message += f"; start: OnClaim needs a node with {' or '.join(launcher.ARCHITECTURES)}"
         return Problem(PlacedReason.NO_ELIGIBLE_NODE, message)
 
-    async def _ensure_launcher(self, pool: SandboxPool, memory: PoolMemory) -> None:
-        if self._state.now_s() - memory.launcher_checked_s < _LAUNCHER_CHECK_SECONDS:
+    async def _ensure_launcher(self, pool: SandboxPool, notes: PoolNotes) -> None:
+        if self._state.now_s() - notes.launcher_checked_s < _LAUNCHER_CHECK_SECONDS:
             return
         try:
             await self._state.api.ensure_configmap(launcher.configmap(pool.metadata.namespace))
         except OSError as error:
             message = f"spec.start: OnClaim needs the launcher, which this build of Sandberth lacks: {error}"
-            self._wait(memory, Problem(PoolReason.INVALID_TEMPLATE, message))
+            self._wait(notes, Problem(PoolReason.INVALID_TEMPLATE, message))
         except ApiError as error:
             if not error.already_exists:
-                self._back_off(memory, error)
+                self._back_off(notes, error)
         else:
-            memory.launcher_checked_s = self._state.now_s()
+            notes.launcher_checked_s = self._state.now_s()
 
-    def _wait(self, memory: PoolMemory, problem: Problem, seconds: float = _NO_NODE_RETRY_SECONDS) -> None:
-        memory.backoff.wait(problem, self._state.now_s() + seconds)
+    def _wait(self, notes: PoolNotes, problem: Problem, seconds: float = _NO_NODE_RETRY_SECONDS) -> None:
+        notes.backoff.wait(problem, self._state.now_s() + seconds)
 
-    def _back_off(self, memory: PoolMemory, error: SandberthError) -> None:
-        memory.backoff.rejections += 1
-        memory.backoff.retry_at_s = self._state.now_s() + pause_after(error, memory.backoff.rejections, self._state.rng)
+    def _back_off(self, notes: PoolNotes, error: SandberthError) -> None:
+        notes.backoff.rejections += 1
+        notes.backoff.retry_at_s = self._state.now_s() + pause_after(error, notes.backoff.rejections, self._state.rng)
         if isinstance(error, ApiError) and outcome_of(error) is Outcome.REJECTED:
-            memory.backoff.problem = Problem(rejection_reason(error), error.message)
+            notes.backoff.problem = Problem(rejection_reason(error), error.message)
         else:
-            memory.backoff.problem = Problem(PlacedReason.CREATE_UNANSWERED, str(error))
+            notes.backoff.problem = Problem(PlacedReason.CREATE_UNANSWERED, str(error))

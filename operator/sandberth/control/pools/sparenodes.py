@@ -6,7 +6,7 @@ the replacements counted, and a needed node has room.
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.pools.inventory import Inventory
-from sandberth.control.pools.memory import PoolMemory
+from sandberth.control.pools.notes import PoolNotes
 from sandberth.core.placement.bestofk import choose
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.spare import needed_nodes
@@ -24,23 +24,23 @@ def uids(state: State, requirements: Requirements) -> set[str]:
 
 
 def take_pods(
-    state: State, requirements: Requirements, memory: PoolMemory, inventory: Inventory, unusable: frozenset[str]
+    state: State, requirements: Requirements, notes: PoolNotes, inventory: Inventory, unusable: frozenset[str]
 ) -> list[PodFacts]:
     """Remove and return a few ready Pods to replace, if the pool can afford it. It cannot use `unusable` nodes."""
     fleet = state.fleet
     parameters = state.flags.parameters
     now_s = state.now_s()
-    if now_s - memory.left_spare_s < _BETWEEN_BATCHES_SECONDS:
+    if now_s - notes.left_spare_s < _BETWEEN_BATCHES_SECONDS:
         return []
     needed = needed_nodes(fleet, requirements, parameters, now_s, inventory.missing + inventory.surge)
     spare = {node.facts.name for node in needed.spare_nodes()}
     on_spare = [pod for pod in inventory.ready if pod.node_name in spare]
-    memory.spare_since_s = {pod.uid: memory.spare_since_s.get(pod.uid, now_s) for pod in on_spare}
-    due = [pod for pod in on_spare if now_s - memory.spare_since_s[pod.uid] >= SPARE_FOR_SECONDS][: inventory.surge]
-    if not due or memory.backoff.problem is not None or len(inventory.ready) <= inventory.wanted / 2:
+    notes.spare_since_s = {pod.uid: notes.spare_since_s.get(pod.uid, now_s) for pod in on_spare}
+    due = [pod for pod in on_spare if now_s - notes.spare_since_s[pod.uid] >= SPARE_FOR_SECONDS][: inventory.surge]
+    if not due or notes.backoff.problem is not None or len(inventory.ready) <= inventory.wanted / 2:
         return []
     choice = choose(state.request(requirements, unusable))
     if choice.chosen is None or choice.spare or choice.preferred:
         return []
-    memory.left_spare_s = now_s
+    notes.left_spare_s = now_s
     return inventory.take_ready(due)

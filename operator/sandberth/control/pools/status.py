@@ -3,20 +3,20 @@
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool
 from sandberth.control.pools.inventory import Inventory, problem_of
-from sandberth.control.pools.memory import PoolMemory, Problem
+from sandberth.control.pools.notes import PoolNotes, Problem
 from sandberth.kube import names
 from sandberth.kube.names import PoolReason
 from sandberth.kube.resources.objects import next_condition, utc
 from sandberth.kube.resources.sandboxpool import PoolStatus, SandboxPool, UnreadablePool
 
 WRITE_INTERVAL_SECONDS = 1.0
-_MESSAGE_LIMIT = 1024
+_MAX_MESSAGE_LENGTH = 1024
 
 
 async def write_status(
     state: State,
     pool: SandboxPool | UnreadablePool,
-    memory: PoolMemory,
+    notes: PoolNotes,
     inventory: Inventory,
     cached: CachedPool | None,
 ) -> float | None:
@@ -25,14 +25,14 @@ async def write_status(
     misses = cached.misses if cached else 0
     old = pool.status
     generation = pool.metadata.generation
-    reason, message = _summary(memory, inventory)
+    reason, message = _summary(notes, inventory)
     condition = next_condition(
         next(iter(old.conditions), None),
         "Ready",
         reason == PoolReason.FULL,
         reason,
         utc(state.wall_s()),
-        message=message[:_MESSAGE_LIMIT],
+        message=message[:_MAX_MESSAGE_LENGTH],
         generation=generation,
     )
     new = PoolStatus(
@@ -43,17 +43,17 @@ async def write_status(
         hits=old.hits + hits,
         misses=old.misses + misses,
         last_miss=cached.last_miss if cached and misses else old.last_miss,
-        last_slot=max(memory.last_slot, old.last_slot),
+        last_slot=max(notes.last_slot, old.last_slot),
         selector=f"{names.POOL_LABEL}={pool.name},{names.WARM_LABEL}",
         observed_generation=generation,
         conditions=(condition,),
     ).to_api()
     if new == old.to_api():
         return None
-    left = memory.status_written_s + WRITE_INTERVAL_SECONDS - state.now_s()
+    left = notes.status_written_s + WRITE_INTERVAL_SECONDS - state.now_s()
     if left > 0:
         return left
-    memory.status_written_s = state.now_s()
+    notes.status_written_s = state.now_s()
     state.stores.observe_pool(await state.api.patch_pool_status(pool, new))
     if cached is not None:
         cached.hits -= hits
@@ -61,16 +61,16 @@ async def write_status(
     return None
 
 
-def _summary(memory: PoolMemory, inventory: Inventory) -> Problem:
-    if memory.backoff.problem is not None and memory.backoff.problem.reason == PoolReason.INVALID_TEMPLATE:
-        return memory.backoff.problem
+def _summary(notes: PoolNotes, inventory: Inventory) -> Problem:
+    if notes.backoff.problem is not None and notes.backoff.problem.reason == PoolReason.INVALID_TEMPLATE:
+        return notes.backoff.problem
     if len(inventory.ready) >= inventory.wanted:
         return Problem(PoolReason.FULL, "")
     problems = (f"Pod {pod.name}: {problem}" for pod in inventory.starting if (problem := problem_of(pod)))
-    if failure := next(problems, memory.backoff.pod_failure):
+    if failure := next(problems, notes.backoff.pod_failure):
         return Problem(PoolReason.PODS_FAILING, failure)
-    if memory.backoff.problem is not None:
-        return memory.backoff.problem
+    if notes.backoff.problem is not None:
+        return notes.backoff.problem
     if inventory.outdated:
         return Problem(PoolReason.REPLACING, "Pods of an earlier template, or older than maxAge, are being replaced")
     return Problem(PoolReason.FILLING, "")

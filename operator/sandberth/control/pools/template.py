@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.pools.memory import PoolMemory
+from sandberth.control.pools.notes import PoolNotes
 from sandberth.core.nodes.facts import NodeFacts
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.names import Network, RunAs
@@ -19,21 +19,21 @@ class Template:
     requirements: Requirements
     network: Network
 
-    def next_slot(self, state: State, memory: PoolMemory) -> int:
-        slot = memory.last_slot + 1
+    def next_slot(self, state: State, notes: PoolNotes) -> int:
+        slot = notes.last_slot + 1
         while state.stores.pods.by_name(self.pool.metadata.namespace, slot_name(self.pool, slot)) is not None:
             slot += 1
         return slot
 
-    def build(self, state: State, memory: PoolMemory, node: NodeFacts, overcommit_percent: int) -> dict[str, Any]:
-        """Return the Pod for `memory.last_slot`."""
+    def build(self, state: State, notes: PoolNotes, node: NodeFacts, overcommit_percent: int) -> dict[str, Any]:
+        """Return the Pod for `notes.last_slot`."""
         spec = self.pool.spec.template.spec
         run_as = RunAs(spec.run_as or state.settings.run_as)
-        if run_as is RunAs.ROOT and spec.may_fall_back_to_non_root and state.now_s() < memory.non_root_until_s:
+        if run_as is RunAs.ROOT and spec.may_fall_back_to_non_root and state.now_s() < notes.non_root_until_s:
             run_as = RunAs.NON_ROOT
         return build_warm_pod(
             self.pool,
-            memory.last_slot,
+            notes.last_slot,
             self.requirements,
             digest=self.digest,
             node=node,

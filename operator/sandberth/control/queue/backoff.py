@@ -15,7 +15,7 @@ from sandberth.kube.api.retries import Failure, pause_of, pause_seconds
 from sandberth.kube.names import PlacedReason
 from sandberth.kube.resources.sandbox import SandboxSpec
 
-_LONGEST_EXCLUSION_SECONDS = 300.0
+_MAX_EXCLUSION_SECONDS = 300.0
 _FIRST_BLIND_RETRY_SECONDS = 15.0
 _FAILED_START_SECONDS = 60.0
 _LOSSES_FORGOTTEN_SECONDS = 600.0
@@ -131,7 +131,7 @@ class ExcludedNodes:
         if node is not None:
             self._kubelet_rejections += 1
             count = self._kubelet_rejections
-            longest = _LONGEST_EXCLUSION_SECONDS
+            longest = _MAX_EXCLUSION_SECONDS
             pause = pause_seconds(count, rng, longest=longest)
             # Let the Sandbox retry this node eventually even if the Node object never changes, because a kubelet that
             # rejected a Pod can recover without such a change.
@@ -171,7 +171,7 @@ class ExcludedNodes:
         self._counted_pod = pod_uid
         self._failed_bindings += 1
         batches, tries_since = divmod(self._failed_bindings, _NODES_BEFORE_BACKOFF)
-        longest = _LONGEST_EXCLUSION_SECONDS
+        longest = _MAX_EXCLUSION_SECONDS
         self.retry_unbindable_at_s = now_s + pause_seconds(self.rounds + 1, rng, first=first_pause, longest=longest)
         refused = [uid for uid, each in self._by_uid.items() if each.fingerprint == fingerprint]
         if node is not None:

@@ -31,7 +31,7 @@ from sandberth.control.sandboxes.endings import Ending
 from sandberth.control.sandboxes.evictions import Evictions
 from sandberth.control.sandboxes.history import History
 from sandberth.control.sandboxes.lifetime import Lifetime
-from sandberth.control.sandboxes.memory import Memories
+from sandberth.control.sandboxes.notes import NotesBySandbox
 from sandberth.control.sandboxes.placing.claims import Claims
 from sandberth.control.sandboxes.placing.creates import Creates
 from sandberth.control.sandboxes.placing.placer import Placer
@@ -71,12 +71,12 @@ class SandboxController:
     def __init__(self, state: State, handlers: EventHandlers) -> None:
         self._state = state
         self._is_active = False
-        self.memories = Memories(state.now_s)
+        self.notes = NotesBySandbox(state.now_s)
         self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._lane_of)
-        self.waits = waits = Waits(state, self.memories, self.queue)
+        self.waits = waits = Waits(state, self.notes, self.queue)
         self._reader = reader = Reader(state)
         self._writer = writer = StatusWriter(state, reader)
-        self._remover = remover = Remover(state, self.memories, reader)
+        self._remover = remover = Remover(state, self.notes, reader)
         self._binder = Binder(state, waits.retry_without_node)
         self._lifetime = Lifetime(state, reader, writer, remover, waits)
         self._claims = Claims(state, reader, writer, waits, self._lifetime)
@@ -192,7 +192,7 @@ class SandboxController:
 
     def _observe(self, work: Work, cached: PodFacts | None) -> Attempt:
         """Return where the attempt stands, and update what is remembered about it."""
-        attempts = work.memory.attempts
+        attempts = work.notes.attempts
         attempt = observe(work.sandbox, cached, self._history.last_pod(work.uid), attempts)
         if attempt.pod is None:
             self._history.forget(work.uid)
@@ -249,7 +249,7 @@ class SandboxController:
         return await self._advance(work, self._observe(work, answer))
 
     async def _resend(self, work: Work) -> Result:
-        attempts = work.memory.attempts
+        attempts = work.notes.attempts
         if attempts.open_request is not None and attempts.open_request.not_before_s > work.now_s:
             return Result(attempts.open_request.not_before_s - work.now_s)  # The API server has sent Retry-After.
         answer = await self._placer.create(work)
@@ -287,19 +287,19 @@ class SandboxController:
     async def _clean_up_finished(self, work: Work, attempt: Attempt) -> Result:
         result = DONE
         if attempt.stage is Stage.UNANSWERED:
-            created, result = await self._settle_request(work.uid, work.memory.attempts)
+            created, result = await self._settle_request(work.uid, work.notes.attempts)
             attempt = self._observe(work, created)
         return min(result, await self._lifetime.clean_up(work, attempt.existing_pod))
 
     def _begin_work(self, seen: CachedSandbox) -> Work:
         sandbox = seen.parse()
-        memory = self.memories.ensure(seen.uid)
+        notes = self.notes.ensure(seen.uid)
         stored = sandbox.status.placement and sandbox.status.placement.first_version
-        memory.first_version = memory.first_version or stored or seen.resource_version
+        notes.first_version = notes.first_version or stored or seen.resource_version
         if sandbox.status.started_at is not None:
             # An earlier leader may have counted this Sandbox's start in the metrics, so do not count it again.
-            memory.pod.start_is_counted = True
-        return Work(seen.uid, seen, sandbox, memory, self._state.now_s(), utc(self._state.wall_s()))
+            notes.pod.start_is_counted = True
+        return Work(seen.uid, seen, sandbox, notes, self._state.now_s(), utc(self._state.wall_s()))
 
     async def _report_unreadable(self, seen: CachedSandbox, problem: str) -> Result:
         LOG.warning("Sandbox %s/%s cannot be read: %s", seen.namespace, seen.name, problem)
@@ -311,8 +311,8 @@ class SandboxController:
         pod = self._state.pod_of(work.uid)
         pods = self._state.stores.pods
         # If a request to create the Sandbox's Pod is still unanswered, this cached Pod may be its result.
-        if pod is not None and work.memory.attempts.open_request is not None:
-            pod = await self._adopt_cached_pod(work.uid, work.memory.attempts, pod)
+        if pod is not None and work.notes.attempts.open_request is not None:
+            pod = await self._adopt_cached_pod(work.uid, work.notes.attempts, pod)
         # A Sandbox that has taken a warm Pod may also have a cold Pod, which a former leader created for it. A Pod with
         # the Sandbox's name is such a duplicate unless it has another owner or is from a later placement attempt.
         cold = pods.by_name(work.sandbox.namespace, work.sandbox.name) if work.seen.claimed_pod else None
@@ -339,19 +339,19 @@ class SandboxController:
 
     async def _clean_up_deleted(self, uid: str) -> Result:
         """Complete any unanswered create request of a deleted Sandbox, and then delete its Pod by UID."""
-        memory = self.memories.get(uid)
+        notes = self.notes.get(uid)
         pod = self._state.pod_of(uid)
-        if pod is not None and memory is not None and memory.attempts.open_request is not None:
+        if pod is not None and notes is not None and notes.attempts.open_request is not None:
             # A binding is not repeated while its Pod exists. Deleting that Pod settles it.
-            pod = await self._adopt_cached_pod(uid, memory.attempts, pod)
-        if pod is None and memory is not None and memory.attempts.open_request is not None:
-            pod, result = await self._settle_request(uid, memory.attempts)
-            if pod is None and memory.attempts.open_request is not None:
+            pod = await self._adopt_cached_pod(uid, notes.attempts, pod)
+        if pod is None and notes is not None and notes.attempts.open_request is not None:
+            pod, result = await self._settle_request(uid, notes.attempts)
+            if pod is None and notes.attempts.open_request is not None:
                 return result
         if pod is None:
             self.waits.forget(uid)
-            self.memories.pop(uid, None)
-        elif memory is not None or await self._reader.confirm_sandbox_gone(uid, pod):
+            self.notes.pop(uid, None)
+        elif notes is not None or await self._reader.confirm_sandbox_gone(uid, pod):
             self.waits.forget(uid)
             return await self._remover.remove_left_behind(uid, pod)
         return DONE
@@ -364,7 +364,7 @@ class SandboxController:
             return
         if old is None:
             # Creating the Sandbox's in-memory state starts the measurement of its start latency.
-            self.memories.ensure(seen.uid).first_version = seen.resource_version
+            self.notes.ensure(seen.uid).first_version = seen.resource_version
         elif new is None and old.phase == Phase.RUNNING:
             lived = lived_seconds(old, self._state.wall_s())
             if lived is not None:
@@ -376,9 +376,9 @@ class SandboxController:
         pod = new or old
         if pod is None or not self._is_active:
             return
-        if new is None and pod.disruption and (memory := self.memories.get(pod.owner_uid or "")) is not None:
+        if new is None and pod.disruption and (notes := self.notes.get(pod.owner_uid or "")) is not None:
             # Remember why the Pod was evicted, because it may be gone before a reconcile has seen the reason.
-            memory.pod.taken_by = pod.disruption
+            notes.pod.taken_by = pod.disruption
         if lost_its_owner(old, pod) and old.owner_uid is not None:
             self.queue.add(old.owner_uid)
         if (
@@ -409,8 +409,8 @@ class SandboxController:
         """Return whether a deleted Sandbox's Pod is terminating, and so needs no work until it is gone."""
         if pod is None or not pod.deleting or owner_uid in self._state.stores.sandboxes:
             return False
-        memory = self.memories.get(owner_uid)
-        return memory is None or memory.attempts.open_request is None
+        notes = self.notes.get(owner_uid)
+        return notes is None or notes.attempts.open_request is None
 
     def _may_free_capacity(self, old: PodFacts | None, new: PodFacts | None) -> bool:
         """Return whether a live Pod may have freed capacity: resized, bound elsewhere, or no longer starting."""

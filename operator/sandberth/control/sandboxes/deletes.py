@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes.memory import Memories, SandboxMemory
+from sandberth.control.sandboxes.notes import NotesBySandbox, SandboxNotes
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.work import Work
@@ -17,19 +17,19 @@ class Remover:
     """Deletes the Pods of Sandboxes. Capacity is freed when a Pod is gone, not at the delete's response."""
 
     _state: State
-    _memories: Memories
+    _notes: NotesBySandbox
     _reader: Reader
 
     async def remove(self, work: Work, pod: PodFacts, *, only_if_unchanged: bool = False) -> Result:
         """Delete the Pod of a Sandbox, unless the Sandbox has changed since it was seen."""
-        if pod.deleting or work.memory.deleted_pod_uid == pod.uid:
+        if pod.deleting or work.notes.deleted_pod_uid == pod.uid:
             return DONE
         if not await self._reader.confirm_current(work):
             return REQUEUE
         if only_if_unchanged:
             return await self._delete_as_seen(work.uid, pod)
         await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid)
-        self._note_sent(work.memory, pod)
+        self._note_sent(work.notes, pod)
         return DONE
 
     async def remove_unstarted(self, work: Work, pod: PodFacts) -> Result:
@@ -47,7 +47,7 @@ class Remover:
 
     async def remove_left_behind(self, uid: str, pod: PodFacts) -> Result:
         """Delete the Pod of a deleted Sandbox, unless it was orphaned (`--cascade=orphan`) since it was seen."""
-        if pod.deleting or self._memories.ensure(uid).deleted_pod_uid == pod.uid:
+        if pod.deleting or self._notes.ensure(uid).deleted_pod_uid == pod.uid:
             return DONE
         return await self._delete_as_seen(uid, pod)
 
@@ -58,10 +58,10 @@ class Remover:
         """
         if not await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version):
             return Result(_STREAM_IS_LATE_SECONDS)
-        self._note_sent(self._memories.ensure(uid), pod)
+        self._note_sent(self._notes.ensure(uid), pod)
         return DONE
 
-    def _note_sent(self, memory: SandboxMemory, pod: PodFacts) -> None:
-        memory.deleted_pod_uid = pod.uid
+    def _note_sent(self, notes: SandboxNotes, pod: PodFacts) -> None:
+        notes.deleted_pod_uid = pod.uid
         if pod.attempt_id is not None:
             self._state.ledger.delete_answered(pod.attempt_id)

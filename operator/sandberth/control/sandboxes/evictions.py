@@ -52,7 +52,7 @@ class Evictions:
     async def reveal(self, work: Work, pod: PodFacts) -> PodFacts | Result:
         """Return a terminal Pod with the cause that its status hides, if any, or when to ask again."""
         if _may_hide_eviction(pod, work.sandbox.spec):
-            messages = await self._list_since(work, pod.namespace, work.memory.pod.ended.start(pod.uid, work.now_s))
+            messages = await self._list_since(work, pod.namespace, work.notes.pod.ended.start(pod.uid, work.now_s))
             if isinstance(messages, Result):
                 return messages
             if pod.uid in messages:

@@ -16,7 +16,7 @@ from sandberth.control.sandboxes.work import Work
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
 
-_MOST_CLOCK_SKEW_SECONDS = 86_400.0
+_MAX_CLOCK_SKEW_SECONDS = 86_400.0
 _RECHECK_SECONDS = 1.0
 # A Pod in which only sidecars still run stays this long, so that clients can read the exit code and the log.
 _READ_RESULT_SECONDS = 10.0
@@ -45,13 +45,13 @@ class Lifetime:
             return await self.finish(work, outcome, pod)
         number = work.next_attempt - 1 if pod is None else work.number_of(pod)
         if outcome.reason is not PlacedReason.POD_LOST:
-            work.memory.excluded.last_message = outcome.message
+            work.notes.excluded.last_message = outcome.message
         elif ending.cause is not Cause.WITHDRAWN:
-            work.memory.backoff.count_loss(number, work.now_s, self._state.rng)
+            work.notes.backoff.count_loss(number, work.now_s, self._state.rng)
         return await self._writer.write_attempt_ended(work, number, outcome, ending.cause)
 
     async def record_loss(self, work: Work, last: PodFacts | None) -> Result:
-        ending = missing_ending(work.status, last, work.memory.pod.taken_by or "")
+        ending = missing_ending(work.status, last, work.notes.pod.taken_by or "")
         return await self._end_if_pod_is_gone(work, ending)
 
     async def withdraw(self, work: Work, pod: PodFacts, *, pod_exists: bool) -> Result:
@@ -88,12 +88,12 @@ class Lifetime:
     async def delete_sandbox(self, work: Work) -> Result:
         """Delete the Sandbox only if it is unchanged, so that a concurrent extension of its lifetime is respected."""
         version = work.seen.resource_version
-        if work.memory.deleted_version == version:
+        if work.notes.deleted_version == version:
             return DONE
         if not await self._state.api.delete_sandbox(work.sandbox.namespace, work.sandbox.name, work.uid, version):
             await self._reader.reread(work)
             return Result(_RECHECK_SECONDS)
-        work.memory.deleted_version = version
+        work.notes.deleted_version = version
         return DONE
 
     async def clean_up(self, work: Work, pod: PodFacts | None) -> Result:
@@ -117,11 +117,11 @@ class Lifetime:
 
         Any age beyond the largest clock skew counts, so that frequent operator restarts cannot extend the TTL forever.
         """
-        if work.memory.ended_s is None:
+        if work.notes.ended_s is None:
             finished = work.status.condition(SandboxCondition.FINISHED)
             age = 0.0 if finished is None else (work.now - finished.last_transition_time).total_seconds()
-            work.memory.ended_s = work.now_s - max(0.0, age - _MOST_CLOCK_SKEW_SECONDS)
-        return work.memory.ended_s
+            work.notes.ended_s = work.now_s - max(0.0, age - _MAX_CLOCK_SKEW_SECONDS)
+        return work.notes.ended_s
 
     async def suspend(self, work: Work, attempt: Attempt) -> Result:
         """Close the attempt, and then delete its Pod.
@@ -132,7 +132,7 @@ class Lifetime:
         status = statuses.suspended_status(work.status, attempt.pod, attempt=work.next_attempt - 1, stamp=work.stamp)
         await self._writer.write(work, status)
         self._state.warm.release(work.uid)
-        work.memory.reset_for_suspension()
+        work.notes.reset_for_suspension()
         if attempt.existing_pod is not None:
             return await self._remover.remove(work, attempt.existing_pod)
         self._discard_warm_pod(work)
@@ -143,7 +143,7 @@ class Lifetime:
         if not await self._reader.confirm_pod_gone(work) or self._discard_warm_pod(work):
             return Result(_RECHECK_SECONDS)
         # Restart the measurement of start latency, so that it leaves out the time spent suspended.
-        work.memory.attempts.first_seen_s = work.now_s
+        work.notes.attempts.first_seen_s = work.now_s
         return None
 
     def _discard_warm_pod(self, work: Work) -> bool:

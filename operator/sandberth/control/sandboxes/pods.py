@@ -57,7 +57,7 @@ class Pods:
         return await self._record_end(work, revealed)
 
     async def _record_end(self, work: Work, pod: PodFacts) -> Result:
-        excluded = work.memory.excluded
+        excluded = work.notes.excluded
         cause = cause_of(pod)
         fleet = self._state.fleet
         is_last_try = cause is Cause.NODE_RAN_SHORT and work.evictions + 1 >= MAX_EVICTIONS
@@ -83,9 +83,9 @@ class Pods:
         return min(outcome, await self._update_status(work, pod))
 
     async def _update_status(self, work: Work, pod: PodFacts) -> Result:
-        memory = work.memory
+        notes = work.notes
         node_is_gone = await self._reader.confirm_node_gone(pod)
-        memory.pod.taken_by = f"node {pod.node_name} is gone" if node_is_gone else pod.disruption
+        notes.pod.taken_by = f"node {pod.node_name} is gone" if node_is_gone else pod.disruption
         if node_is_gone:
             # A Pod whose Node was deleted is lost, even if its status still says Running.
             result = await self._remover.remove(work, pod)
@@ -101,28 +101,28 @@ class Pods:
             attempt=work.number_of(pod),
             stamp=work.stamp,
             node_ready=node_is_gone or node is None or node.facts.ready,
-            taken_by=memory.pod.taken_by,
+            taken_by=notes.pod.taken_by,
             placed_message=message,
             record=record,
         )
         await self._writer.write(work, status)
-        memory.attempts.forget_record()
-        memory.placing.forget_requirements()
+        notes.attempts.forget_record()
+        notes.placing.forget_requirements()
         if pod.phase == "Running" and work.status.phase in {None, Phase.PENDING, Phase.STARTING}:
             self._count_start(work, pod)
         return result
 
     def _count_start(self, work: Work, pod: PodFacts) -> None:
-        memory = work.memory
+        notes = work.notes
         metrics = self._state.metrics
         now_s = self._state.now_s()
-        memory.backoff.forget_rejections()
-        memory.excluded.forget_counts()
-        if memory.attempts.pod_age.pod_uid == pod.uid:
-            metrics.pod_start_seconds.observe(now_s - memory.attempts.pod_age.began_s)
-        if not memory.pod.start_is_counted:
-            memory.pod.start_is_counted = True
-            metrics.count_start(now_s - memory.attempts.first_seen_s, warm=False)
+        notes.backoff.forget_rejections()
+        notes.excluded.forget_counts()
+        if notes.attempts.pod_age.pod_uid == pod.uid:
+            metrics.pod_start_seconds.observe(now_s - notes.attempts.pod_age.began_s)
+        if not notes.pod.start_is_counted:
+            notes.pod.start_is_counted = True
+            metrics.count_start(now_s - notes.attempts.first_seen_s, warm=False)
 
     async def _follow_unbound(self, work: Work, pod: PodFacts) -> Result:
         if pod.node_name:
@@ -134,7 +134,7 @@ class Pods:
 
     async def _follow_pinned(self, work: Work, pod: PodFacts) -> Result:
         """Give up the node that an unbound Pod is pinned to, if kube-scheduler refuses it or takes too long."""
-        timer = work.memory.pod.unschedulable
+        timer = work.notes.pod.unschedulable
         limit = self._state.settings.unschedulable_after_seconds
         if pod.deleting:
             return await self._update_unbound_status(work, pod)
@@ -155,7 +155,7 @@ class Pods:
             return False
         node = self._state.fleet.by_name(pod.node_name)
         has_warm_pods = node is not None and node.account.warm > 0
-        is_first_round = work.memory.excluded.rounds == 0
+        is_first_round = work.notes.excluded.rounds == 0
         if has_warm_pods and not is_first_round:
             return False
         if await self._failed_starts.has_another_node(work, pod, with_room=True):
@@ -165,7 +165,7 @@ class Pods:
 
     async def _update_unbound_status(self, work: Work, pod: PodFacts) -> Result:
         """Report that a Pod is unschedulable only after a delay, because kube-scheduler often binds it soon after."""
-        timer = work.memory.pod.unschedulable
+        timer = work.notes.pod.unschedulable
         ready = work.status.condition(SandboxCondition.READY)
         if pod.unschedulable is None or timer.pod_uid is None:
             hidden_seconds = inf
@@ -180,7 +180,7 @@ class Pods:
 
     async def _report_no_node(self, work: Work, pod: PodFacts) -> Result:
         """Write to the status why a Pod has no node yet. The write is delayed in case the Pod is bound quickly."""
-        attempts = work.memory.attempts
+        attempts = work.notes.attempts
         scheduler = self._state.settings.scheduler_name
         attempts.pod_age.stop()  # The start deadline begins only when the Pod is bound to a node.
         if scheduler and (seconds_left := attempts.first_seen_s + _REPORT_UNBOUND_AFTER_SECONDS - work.now_s) > 0:
@@ -199,17 +199,17 @@ class Pods:
         fingerprint = work.sandbox.spec.fingerprint
         node = state.fleet.by_name(pod.node_name)
         first_pause = state.settings.unschedulable_after_seconds / 2
-        pause = work.memory.excluded.count_failed_binding(
+        pause = work.notes.excluded.count_failed_binding(
             pod.uid, node, work.now_s, state.rng, fingerprint=fingerprint, first_pause=first_pause
         )
         if pause:
-            work.memory.backoff.pause_until(work.now_s + pause, PlacedReason.UNSCHEDULABLE, fingerprint)
+            work.notes.backoff.pause_until(work.now_s + pause, PlacedReason.UNSCHEDULABLE, fingerprint)
         ending = Ending(Cause.NOT_BOUND, pod.ran, f"not bound to {pod.node_name}", why)
         return await self._lifetime.end_attempt(work, ending, pod)
 
 
 def _age_seconds(work: Work, pod: PodFacts) -> float:
-    return work.now_s - work.memory.attempts.pod_age.start(pod.uid, work.now_s)
+    return work.now_s - work.notes.attempts.pod_age.start(pod.uid, work.now_s)
 
 
 def _seconds_to_start_deadline(work: Work, pod: PodFacts) -> float:
@@ -226,6 +226,6 @@ def _first_status_delay_seconds(work: Work, pod: PodFacts) -> float | None:
     is_new = pod.phase == "Pending" and not (pod.deleting or pod.waiting_message or pod.ran)
     if not is_new or work.status.node_name is not None or work.status.attempt >= work.number_of(pod):
         return None
-    others = max(0, work.memory.attempts.concurrent_creates - 1)
+    others = max(0, work.notes.attempts.concurrent_creates - 1)
     delay = _STATUS_DELAY_SECONDS + _STATUS_DELAY_PER_CREATE_SECONDS * others
     return min(delay, _MAX_STATUS_DELAY_SECONDS, work.sandbox.spec.lifetime.start_deadline_seconds)

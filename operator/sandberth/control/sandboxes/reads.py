@@ -8,7 +8,8 @@ from sandberth.control.cache.stores import cached_sandbox
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.api.paths import node_path, pod_path, sandbox_path
 from sandberth.kube.podbuilding.template import lost_fields
-from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 
 
 class Reader:

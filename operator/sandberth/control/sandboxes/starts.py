@@ -46,7 +46,7 @@ class FailedStarts:
         # A new node often has no address for its first seconds. Waiting for one then beats waiting for room elsewhere.
         if (
             pod.lacks_network
-            and work.now_s < work.memory.pod.no_address.start(pod.uid, work.now_s) + HICCUP_SECONDS
+            and work.now_s < work.notes.pod.no_address.start(pod.uid, work.now_s) + HICCUP_SECONDS
             and not await self.has_another_node(work, pod, with_room=True)
         ):
             return Result(_ROOM_POLL_SECONDS)
@@ -57,7 +57,7 @@ class FailedStarts:
 
     async def count_and_look_elsewhere(self, work: Work, pod: PodFacts) -> bool:
         """Count a Pod's failed start once, and return whether the Sandbox has a try and a node left."""
-        excluded = work.memory.excluded
+        excluded = work.notes.excluded
         node = self._state.fleet.by_name(pod.node_name)
         excluded.count_failed_start(pod.uid, node, work.now_s, lacks_address=pod.lacks_network)
         if node is not None and NO_PLATFORM.search(pod.start_failure):
@@ -67,7 +67,7 @@ class FailedStarts:
     async def has_another_node(self, work: Work, pod: PodFacts, *, with_room: bool) -> bool:
         """Return whether an untried node could take the Sandbox: now, or else after others have ended."""
         state = self._state
-        tried = work.memory.excluded
+        tried = work.notes.excluded
         requirements = (await Validator(state).validate(work.sandbox)).requirements
         parameters = state.flags.parameters
         if requirements is None:
@@ -82,16 +82,16 @@ class FailedStarts:
         return any(can_ever_fit(node, requirements, excluded, parameters) for node in others)
 
     def _judge_missing_image(self, work: Work, pod: PodFacts) -> Ending | Result:
-        memory = work.memory.pod
+        notes = work.notes.pod
         # The registry's answer must be remembered, because an older kubelet omits it from ImagePullBackOff.
         if problem := _image_problem(pod.start_failure):
-            memory.no_image.start(pod.uid, work.now_s)
-            memory.no_image_message = f"{problem}: {pod.start_failure}"
-        if memory.no_image.pod_uid != pod.uid:
+            notes.no_image.start(pod.uid, work.now_s)
+            notes.no_image_message = f"{problem}: {pod.start_failure}"
+        if notes.no_image.pod_uid != pod.uid:
             return DONE
-        if (seconds_left := memory.no_image.began_s + _NO_SUCH_IMAGE_SECONDS - work.now_s) > 0:
+        if (seconds_left := notes.no_image.began_s + _NO_SUCH_IMAGE_SECONDS - work.now_s) > 0:
             return Result(seconds_left)
-        return Ending(Cause.OWN_FAULT, pod.ran, memory.no_image_message)
+        return Ending(Cause.OWN_FAULT, pod.ran, notes.no_image_message)
 
 
 def _cause_of_wait(pod: PodFacts) -> Cause:

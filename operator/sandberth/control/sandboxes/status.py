@@ -20,7 +20,7 @@ _WAITING_REASONS = {  # Maps the reason why a container waits to the reason of t
         ReadyReason.IMAGE_PULL_FAILED,
     ),
 }
-_MESSAGE_LIMIT = 1024
+_MAX_MESSAGE_LENGTH = 1024
 _RUNS_ON = re.compile("^runs on ")
 _SUSPENDED = "it is placed once spec.suspended is false and no earlier Pod is left"
 _WITHOUT_POD: Mapping[str, Any] = {"phase": Phase.PENDING, "node_name": None, "pod_name": None, "pod_ip": None}
@@ -64,7 +64,7 @@ def with_generation(status: SandboxStatus, generation: int) -> SandboxStatus:
 
 def shortened(message: str) -> str:
     """Return a message that fits into a condition."""
-    return message if len(message) <= _MESSAGE_LIMIT else message[: _MESSAGE_LIMIT - 1] + "…"
+    return message if len(message) <= _MAX_MESSAGE_LENGTH else message[: _MAX_MESSAGE_LENGTH - 1] + "…"
 
 
 def nominal_size(nominal: Resources) -> NominalSize:

@@ -67,16 +67,16 @@ class StatusWriter:
         ):
             if old.message == statuses.shortened(message):
                 return DONE
-            if (seconds_left := work.memory.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s) > 0:
+            if (seconds_left := work.notes.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s) > 0:
                 return Result(seconds_left)
         status = statuses.waiting_status(
             work.status, reason, message, stamp=work.stamp, record=record, requirements=requirements
         )
         if reason in QUEUED:
-            placement = (status.placement or Decision()).model_copy(update={"first_version": work.memory.first_version})
+            placement = (status.placement or Decision()).model_copy(update={"first_version": work.notes.first_version})
             status = status.model_copy(update={"placement": placement})
         await self.write(work, status)
-        work.memory.pending_written_s = work.now_s
+        work.notes.pending_written_s = work.now_s
         return DONE
 
     async def write_attempt_ended(self, work: Work, number: int, retry: Retry, cause: Cause) -> Result:

@@ -9,7 +9,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.queue.quota import QuotaQueues
 from sandberth.control.queue.unschedulable import NodeQueue, Ticket
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.sandboxes.memory import Memories
+from sandberth.control.sandboxes.notes import NotesBySandbox
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.attempt import OpenRequest
 from sandberth.control.scheduling.priorities import Priorities
@@ -24,7 +24,7 @@ from sandberth.kube.api.retries import Failure, failure_of, pause_after, retry_a
 from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.podbuilding.admitted import as_admitted
 from sandberth.kube.resources.objects import moment
-from sandberth.kube.resources.pods import PodSpecError
+from sandberth.kube.resources.podrequests import PodSpecError
 
 _WARM_POD = Ticket(inf, 0, "", "")
 
@@ -40,9 +40,9 @@ class Group(NamedTuple):
 class Waits:
     """Owns the queues of the Sandboxes that wait for capacity or quota, and counts their failures."""
 
-    def __init__(self, state: State, memories: Memories, queue: WorkQueue[str]) -> None:
+    def __init__(self, state: State, notes: NotesBySandbox, queue: WorkQueue[str]) -> None:
         self._state = state
-        self._memories = memories
+        self._notes = notes
         self._queue = queue
         self._errors: dict[str, int] = {}  # Counts each Sandbox's failed reconciles in a row.
         self._kept = KeptRoom(state.fleet)
@@ -139,7 +139,7 @@ class Waits:
 
     def stop_waiting(self, work: Work) -> None:
         """Remove a Sandbox from the queues for nodes and quota, because it has a Pod or needs none."""
-        work.memory.placing.waits_since_s = None
+        work.notes.placing.waits_since_s = None
         self.for_node.remove(work.uid)
         self.for_quota.remove(work.uid)
 
@@ -155,7 +155,7 @@ class Waits:
         self.for_quota.remove(work.uid)
         self.for_node.add(work.ticket, self.group_of(requirements, excluded), is_held_back=is_held_back)
         # No other node fits, so those on which kube-scheduler failed to bind the Pod are tried again.
-        exclusions = work.memory.excluded
+        exclusions = work.notes.excluded
         return exclusions.retry_unbindable_at_s - work.now_s if exclusions.limit_unbindable() else inf
 
     def back_off(self, work: Work, reason: PlacedReason, message: str) -> float:
@@ -180,20 +180,20 @@ class Waits:
 
     def _pause(self, work: Work, reason: PlacedReason) -> float:
         self.for_node.remove(work.uid)
-        return work.memory.backoff.count_rejection(reason, work.sandbox.spec.fingerprint, work.now_s, self._state.rng)
+        return work.notes.backoff.count_rejection(reason, work.sandbox.spec.fingerprint, work.now_s, self._state.rng)
 
     def end_backoff(self, uid: str, reason: PlacedReason) -> None:
         """Retry a Sandbox now if it is in backoff for `reason`. Callers use this when that obstacle is gone."""
-        memory = self._memories.get(uid)
-        if memory is not None and memory.backoff.shorten(reason, self._state.now_s()):
+        notes = self._notes.get(uid)
+        if notes is not None and notes.backoff.shorten(reason, self._state.now_s()):
             self._queue.add(uid)
 
     def _retry_within_quota(self, uid: str, after_seconds: float) -> None:
         # The quota's usage may still count Pods that were just deleted, so the retry may be rejected too. Reset the
         # Sandbox's backoff to keep the delay after that rejection short.
-        if (memory := self._memories.get(uid)) is not None:
-            memory.backoff.forget_rejections()
-            memory.backoff.shorten(PlacedReason.QUOTA_EXCEEDED, self._state.now_s() + after_seconds)
+        if (notes := self._notes.get(uid)) is not None:
+            notes.backoff.forget_rejections()
+            notes.backoff.shorten(PlacedReason.QUOTA_EXCEEDED, self._state.now_s() + after_seconds)
         self._queue.add_after(uid, after_seconds)
 
     def pause_after_create(self, request: OpenRequest | None, error: SandberthError) -> float:

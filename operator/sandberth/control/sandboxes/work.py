@@ -5,7 +5,7 @@ from datetime import datetime
 
 from sandberth.control.cache.stores import CachedSandbox
 from sandberth.control.queue.unschedulable import Ticket
-from sandberth.control.sandboxes.memory import SandboxMemory
+from sandberth.control.sandboxes.notes import SandboxNotes
 from sandberth.control.sandboxes.stages import attempt_number
 from sandberth.control.sandboxes.status import Stamp
 from sandberth.kube.names import Network, RunAs
@@ -20,7 +20,7 @@ class Work:
     uid: str
     seen: CachedSandbox
     sandbox: Sandbox
-    memory: SandboxMemory
+    notes: SandboxNotes
     now_s: float
     now: datetime
 
@@ -39,11 +39,11 @@ class Work:
         """The Sandbox's age and identity in the queues for nodes and quota."""
         created = self.sandbox.metadata.creation_timestamp
         created_s = 0.0 if created is None else created.timestamp()
-        return Ticket(created_s, self.memory.first_version, self.uid, self.sandbox.namespace)
+        return Ticket(created_s, self.notes.first_version, self.uid, self.sandbox.namespace)
 
     @property
     def next_attempt(self) -> int:
-        return 1 + max(self.memory.attempts.last_number, self.status.attempt)
+        return 1 + max(self.notes.attempts.last_number, self.status.attempt)
 
     @property
     def evictions(self) -> int:
@@ -54,7 +54,7 @@ class Work:
 
     def run_as(self, default: str) -> RunAs:
         """Return whether the Sandbox's next Pod runs as root or as non-root."""
-        if self.memory.placing.root_is_forbidden:
+        if self.notes.placing.root_is_forbidden:
             return RunAs.NON_ROOT
         return RunAs(self.sandbox.spec.run_as or default)
 
@@ -66,7 +66,7 @@ class Work:
 
     def record_of(self, pod: PodFacts) -> tuple[Decision | None, str]:
         """Return a Pod's placement decision and the message for the condition Placed, which is "" if unchanged."""
-        record = self.memory.attempts.record
+        record = self.notes.attempts.record
         decision = None
         message = ""
         if record is not None and record.number == self.number_of(pod):
@@ -78,10 +78,10 @@ class Work:
                 message = ""
         if self.status.node_name == pod.node_name:
             return decision, message
-        notes = [f"warning: {text}" for text in self.memory.attempts.warnings]
-        if self.memory.claim.missed_attempt == self.number_of(pod):
-            notes.insert(0, self.memory.claim.miss_message)
-        if self.memory.placing.root_is_forbidden:
+        notes = [f"warning: {text}" for text in self.notes.attempts.warnings]
+        if self.notes.claim.missed_attempt == self.number_of(pod):
+            notes.insert(0, self.notes.claim.miss_message)
+        if self.notes.placing.root_is_forbidden:
             notes.insert(0, "it runs as non-root (runAs: NonRoot), because Pod Security forbids root in its namespace")
         notes += self.network_notes(pod)
         template = self.sandbox.spec.pod_template

@@ -18,7 +18,8 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.retries import Outcome, outcome_of
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.warmpod import build_warm_pod
-from sandberth.kube.resources.pods import PodFacts, Warm, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts, Warm
 from sandberth.kube.resources.sandbox import Sandbox
 
 RECHECK_SECONDS = 10.0

@@ -13,7 +13,8 @@ from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.preemption import fits_by_requests
 from sandberth.kube.podbuilding.unbound import avoiding_full_nodes, looks_into_all_namespaces, unschedulable_patch
 from sandberth.kube.resources.objects import utc
-from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 
 # A node can be rejected for these reasons although the Pod's requests fit.
 _OWN_RULES = frozenset(

@@ -17,7 +17,8 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
 from sandberth.kube.api.retries import Outcome, outcome_of
 from sandberth.kube.names import PlacedReason
-from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 
 _POLICY_SIGNS = ("ValidatingAdmissionPolicy", "admission webhook")
 

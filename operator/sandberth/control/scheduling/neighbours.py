@@ -6,7 +6,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.kube import names
 from sandberth.kube.api.listing import list_all
 from sandberth.kube.api.paths import pod_path
-from sandberth.kube.resources.pods import decode_pod
+from sandberth.kube.resources.poddecoding import decode_pod
 from sandberth.kube.resources.podterms import PodTerm
 
 

@@ -21,10 +21,11 @@ from sandberth.kube.api.paths import claim_path, namespace_path, runtime_class_p
 from sandberth.kube.podbuilding.building import base_pod_spec
 from sandberth.kube.podbuilding.template import claims_of, parse_host_features, sandbox_refusals, uses_host_network
 from sandberth.kube.resources.constraints import RuntimeClass, constraints_of, volume_terms
-from sandberth.kube.resources.pods import PodSpecError, spec_images, spec_requests
+from sandberth.kube.resources.poddecoding import spec_images
+from sandberth.kube.resources.podrequests import PodSpecError, spec_requests
 from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
-_MOST_CLAIMS = 16  # Placement reads at most this many PersistentVolumeClaims; kube-scheduler checks the rest.
+_MAX_CLAIMS = 16  # Placement reads at most this many PersistentVolumeClaims; kube-scheduler checks the rest.
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +71,7 @@ class Validator:
         kube-scheduler makes the final check, but knowing the affinity avoids trying unsuitable nodes one by one.
         """
         found: list[tuple[Term, ...]] = []
-        for name in claims[:_MOST_CLAIMS]:
+        for name in claims[:_MAX_CLAIMS]:
             claim = await self._if_readable(claim_path(namespace, name))
             volume_name = (claim.get("spec") or {}).get("volumeName")
             if volume_name:

@@ -19,7 +19,8 @@ from sandberth.kube.podbuilding.launcher import ProgramError
 from sandberth.kube.podbuilding.matching import Shape, main_container_path, shape_of, unsupported_field
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.podbuilding.warmpod import program_of, slot_of
-from sandberth.kube.resources.pods import PodFacts, PodSpecError
+from sandberth.kube.resources.podrequests import PodSpecError
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
 _NAMED_FIELDS = 5

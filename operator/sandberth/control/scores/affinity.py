@@ -10,7 +10,7 @@ from sandberth.kube.resources.constraints import constraints_of
 
 # The limit on label comparisons for one Pod's preferred node affinity. A costlier affinity is ignored, so that it
 # cannot delay other Pods.
-_MOST_COMPARISONS = 100_000
+_MAX_COMPARISONS = 100_000
 
 
 class _Preference(msgspec.Struct):
@@ -38,7 +38,7 @@ def most_preferred(spec: Mapping[str, Any], node_names: list[str], fleet: Fleet)
     required = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": selector}}
     terms = constraints_of({"affinity": required}).affinity or ()
     size = len(terms) + sum(1 + len(each.values) for term in terms for each in (*term.expressions, *term.fields))
-    if size * len(node_names) > _MOST_COMPARISONS:
+    if size * len(node_names) > _MAX_COMPARISONS:
         return []
     weights = {
         name: sum(each.weight for each, term in zip(affinity.preferred, terms, strict=True) if term.matches(node.facts))

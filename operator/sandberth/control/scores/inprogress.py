@@ -5,7 +5,7 @@ from sandberth.kube.resources.pods import PodFacts
 
 # The extender keeps reservations for at most this many Pods. The limit guards against a flood of requests for Pods that
 # do not exist.
-_MOST_PODS = 10_000
+_MAX_PODS = 10_000
 
 
 class InProgress:
@@ -25,7 +25,7 @@ class InProgress:
         self.remove(pod.uid)
         if self._is_decided(pod.uid, pod.resource_version):
             return
-        if len(self._versions) >= _MOST_PODS:
+        if len(self._versions) >= _MAX_PODS:
             self.remove(next(iter(self._versions)))
         self._versions[pod.uid] = pod.resource_version
         self._state.ledger.reserve(_attempt_id(pod.uid), node_uid, pod.nominal, pod.requests, pod.namespace)

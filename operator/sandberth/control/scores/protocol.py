@@ -13,7 +13,7 @@ from sandberth.kube.resources.podmodel import Pod
 MAX_REQUEST_BYTES = 4 * 2**20  # 4 MiB is enough for a request, because a stored Pod is at most 1.5 MiB.
 MAX_NODES = 20_000
 MAX_SCORE = 10
-_LONGEST_NAME = 253
+_MAX_NAME_LENGTH = 253
 
 
 class InvalidRequestError(SandberthError):
@@ -49,8 +49,8 @@ def decode_request(content: bytes) -> Request:
     if arguments.node_names is None:
         raise InvalidRequestError("NodeNames is missing: set nodeCacheCapable: true for this extender")
     metadata = pod.metadata
-    if not metadata.uid or max(map(len, (metadata.uid, metadata.name, metadata.namespace))) > _LONGEST_NAME:
-        raise InvalidRequestError(f"Pod.metadata needs a uid, and names of at most {_LONGEST_NAME} characters")
+    if not metadata.uid or max(map(len, (metadata.uid, metadata.name, metadata.namespace))) > _MAX_NAME_LENGTH:
+        raise InvalidRequestError(f"Pod.metadata needs a uid, and names of at most {_MAX_NAME_LENGTH} characters")
     return Request(pod, spec, list(dict.fromkeys(arguments.node_names)))
 
 

@@ -12,7 +12,7 @@ from sandberth.control.scores.history import History, Scored
 from sandberth.control.scores.inprogress import InProgress
 from sandberth.control.scores.protocol import MAX_SCORE, InvalidRequestError, Request, encode_scores
 from sandberth.control.settings import ScoreSettings
-from sandberth.core.accounting.account import LEAST_SCORED_CPU
+from sandberth.core.accounting.account import MIN_SCORED_CPU
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import Constraints
@@ -26,11 +26,13 @@ from sandberth.core.placement.sampling import Sampler
 from sandberth.core.resources import Resources
 from sandberth.kube.podbuilding.template import DEFAULT_SCHEDULER, preferences
 from sandberth.kube.resources.constraints import constraints_of
+from sandberth.kube.resources.poddecoding import pod_facts
 from sandberth.kube.resources.podmodel import Pod
-from sandberth.kube.resources.pods import PodFacts, nominal_of, pod_facts
+from sandberth.kube.resources.podrequests import nominal_of
+from sandberth.kube.resources.pods import PodFacts
 
 # kube-scheduler's own scoring assumes this size for a Pod without requests.
-SMALLEST = Resources(LEAST_SCORED_CPU, 200 * 2**20)
+DEFAULT_SIZE = Resources(MIN_SCORED_CPU, 200 * 2**20)
 # The small bonus that the extender gives its recommended node if the Pod has scheduling preferences of its own. In
 # kube-scheduler the highest score wins, and a larger bonus could outweigh a soft topology spread or a weak node
 # preference.
@@ -145,7 +147,7 @@ def _parse_constraints(spec: bytes) -> Constraints:
 def _sized(pod: Pod) -> PodFacts:
     facts = pod_facts(pod)
     requested = facts.requests.size
-    least = Resources(requested.cpu_millicores, max(requested.memory_bytes, SMALLEST.memory_bytes))
+    least = Resources(requested.cpu_millicores, max(requested.memory_bytes, DEFAULT_SIZE.memory_bytes))
     size = nominal_of(pod.metadata.annotations or {}, least)
-    cpu = max(size.cpu_millicores, SMALLEST.cpu_millicores)
+    cpu = max(size.cpu_millicores, DEFAULT_SIZE.cpu_millicores)
     return msgspec.structs.replace(facts, nominal=Resources(cpu, size.memory_bytes), by_extender=True)

@@ -26,10 +26,10 @@ BURST = 10  # At most this many Events with the same reason are sent in a burst,
 SECONDS_EACH = 6.0
 AGAIN_SECONDS = 300.0  # The count of a repeated Event is written to the API server at most once per this interval.
 _PENDING_SECONDS = 60.0  # Unsent Events are kept this long, in case this replica becomes the leader.
-_PENDING_LIMIT = 200
-_SENT_LIMIT = 1_000
+_MAX_PENDING = 200
+_MAX_SENT = 1_000
 _MESSAGE_BYTES = 1_024  # The API server's limit on the length of an Event's message.
-_NAME_LIMIT = 200
+_MAX_NAME_LENGTH = 200
 
 Key = tuple[str, str, str]
 
@@ -148,9 +148,9 @@ class Events:
             message += f" ({allowance.left_out} more like this were dropped)"
             allowance.left_out = 0
         digest = sha256("\n".join((about.namespace, *key)).encode()).hexdigest()[:16]
-        name = f"{about.name[:_NAME_LIMIT].rstrip('.-')}.{digest}"
+        name = f"{about.name[:_MAX_NAME_LENGTH].rstrip('.-')}.{digest}"
         self._pending[key] = _Event(about, reason, _truncated(message), name, now_s, bool(case))
-        if len(self._pending) > _PENDING_LIMIT:
+        if len(self._pending) > _MAX_PENDING:
             self._pending.popitem(last=False)
 
     async def post(self, api: "Api", metrics: Metrics, now_s: float) -> None:
@@ -167,7 +167,7 @@ class Events:
             # duplicate.
             self._sent[key] = event
             self._sent.move_to_end(key)
-            if len(self._sent) > _SENT_LIMIT:
+            if len(self._sent) > _MAX_SENT:
                 self._sent.popitem(last=False)
             outcome = "sent"
             try:

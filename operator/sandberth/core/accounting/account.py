@@ -22,7 +22,7 @@ MAX_TOMBSTONES = 4096
 LISTINGS_THAT_MAKE_A_ZOMBIE = 3
 NOTHING_ALLOCATABLE = Allocatable()
 # The score counts a sandbox with at least this much CPU, as kube-scheduler does, so that each makes its node fuller.
-LEAST_SCORED_CPU = 100
+MIN_SCORED_CPU = 100
 
 
 def expected_use(reserved: int, burst: int, share: float) -> int:
@@ -157,12 +157,12 @@ class ScoreSums:
 
     warm_cpu: int = 0
     warm_memory: int = 0
-    # What small sandboxes lack to `LEAST_SCORED_CPU`, and the warm Pods' part of that.
+    # What small sandboxes lack to `MIN_SCORED_CPU`, and the warm Pods' part of that.
     padding_cpu: int = 0
     warm_padding_cpu: int = 0
 
     def count(self, allocation: Allocation, sign: int) -> None:
-        padding = sign * max(0, LEAST_SCORED_CPU - allocation.nominal.cpu_millicores)
+        padding = sign * max(0, MIN_SCORED_CPU - allocation.nominal.cpu_millicores)
         self.padding_cpu += padding
         if allocation.warm:
             self.warm_padding_cpu += padding

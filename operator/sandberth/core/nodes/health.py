@@ -19,11 +19,11 @@ V = TypeVar("V")
 FAILURES_THAT_CLOSE = 2
 _NAMESPACES_THAT_CLOSE_FOR_ALL = 2
 FIRST_PAUSE_SECONDS = 10.0
-LONGEST_PAUSE_SECONDS = 60.0
+MAX_PAUSE_SECONDS = 60.0
 FORGOTTEN_SECONDS = 900.0
 HICCUP_SECONDS = 30.0  # A healthy node may be without addresses for this long.
-_MOST_WORKLOADS = 4096
-_LONGEST_CAUSE = 500
+_MAX_WORKLOADS = 4096
+_MAX_CAUSE_LENGTH = 500
 
 
 class Start(NamedTuple):
@@ -67,7 +67,7 @@ class Health:
     def count_placement(self, namespace: str, now_s: float) -> None:
         """Close the node again if this placement was its try."""
         if self._is_try_due and self.fails_for(namespace):
-            self._pause(min(2 * self._pause_seconds, LONGEST_PAUSE_SECONDS), now_s)
+            self._pause(min(2 * self._pause_seconds, MAX_PAUSE_SECONDS), now_s)
 
     def count_failure(self, start: Start, cause: str, now_s: float) -> None:
         """Count a failure that was the node's fault."""
@@ -134,12 +134,12 @@ class StartHistory:
     def failed_on(self, workload: int, now_s: float) -> list[Health]:
         """Return the health of the nodes on which a workload has just failed, if it has started nowhere since."""
         by_node = self._unconfirmed.get(workload, {})
-        return [health for health, failures in by_node.items() if now_s - failures[-1].at_s < LONGEST_PAUSE_SECONDS]
+        return [health for health, failures in by_node.items() if now_s - failures[-1].at_s < MAX_PAUSE_SECONDS]
 
     def count_failure(
         self, health: Health, start: Start, cause: str, now_s: float, *, blames_node: bool = False
     ) -> None:
-        failure = _Failure(start, cause[:_LONGEST_CAUSE], health.starts, now_s)
+        failure = _Failure(start, cause[:_MAX_CAUSE_LENGTH], health.starts, now_s)
         other, created_at = self._newest.get(start.workload, (health, ""))
         if blames_node or (other is not health and created_at >= start.created_at):
             self._confirm(health, failure, now_s)
@@ -196,5 +196,5 @@ class StartHistory:
 def _remember(recent: OrderedDict[int, V], workload: int, value: V) -> None:
     recent[workload] = value
     recent.move_to_end(workload)
-    if len(recent) > _MOST_WORKLOADS:
+    if len(recent) > _MAX_WORKLOADS:
         recent.popitem(last=False)

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from sandberth.core.nodes.disks import ImageDisks
 
-LONGEST_NAME = 512  # Longer image names are invalid, and are ignored.
-MOST_REMEMBERED = 4_000
+MAX_NAME_LENGTH = 512  # Longer image names are invalid, and are ignored.
+MAX_REMEMBERED_IMAGES = 4_000
 # A node is assumed to keep an image this long after its last use, because a kubelet deletes unused images silently.
 KEPT_AFTER_USE_SECONDS = 1800.0
 # A chosen node counts as pulling the Sandbox's images for this long, which covers the time until the Pod appears.
@@ -60,7 +60,7 @@ def full_name(image: str) -> str:
 
 def full_names(images: Iterable[str | None]) -> tuple[str, ...]:
     """Return the full names of images in their order, without duplicates and without empty or overlong names."""
-    return tuple(dict.fromkeys(full_name(image) for image in images if image and len(image) <= LONGEST_NAME))
+    return tuple(dict.fromkeys(full_name(image) for image in images if image and len(image) <= MAX_NAME_LENGTH))
 
 
 class Images:
@@ -161,7 +161,7 @@ class Images:
         if self._remembered.pop((node_name, image), None) is None:
             self._count(node_name, image, 1)
         self._remembered[node_name, image] = presence, until_s
-        if len(self._remembered) > MOST_REMEMBERED:
+        if len(self._remembered) > MAX_REMEMBERED_IMAGES:
             self._forget(*next(iter(self._remembered)))
 
     def _forget(self, node_name: str, image: str) -> None:

@@ -25,7 +25,7 @@ from sandberth.core.placement.spare import count_towards_target
 from sandberth.core.placement.tiers import BEST_TIER, drawbacks_of, tier_of
 
 # The search for a better tier ends after this many eligible nodes, which is also kube-scheduler's minimum.
-MOST_SEARCHED = 100
+MAX_NODES_SEARCHED = 100
 
 
 def choose(request: Request) -> NodeChoice:
@@ -82,7 +82,7 @@ def _sample(candidates: Candidates, request: Request) -> list[Node]:
     k = request.parameters.sample_size
     by_rank = dict[tuple[int, int], list[Node]]()
     for group in candidates.groups():
-        for node in islice(group, k and max(k, MOST_SEARCHED)):
+        for node in islice(group, k and max(k, MAX_NODES_SEARCHED)):
             rank = _rank(node, candidates, request)
             tier, spare_rank = rank
             by_rank.setdefault(rank, []).append(node)

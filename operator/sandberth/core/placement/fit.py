@@ -7,7 +7,7 @@ the effective requests of all Pods. Neither sum depends on the accounting mode, 
 
 from dataclasses import dataclass, field
 
-from sandberth.core.accounting.account import LEAST_SCORED_CPU
+from sandberth.core.accounting.account import MIN_SCORED_CPU
 from sandberth.core.nodes.constraints import Constraints, Rejection
 from sandberth.core.placement.fleet import Node
 from sandberth.core.resources import Requests, Resources
@@ -40,7 +40,7 @@ class Requirements:
 
     @property
     def scored_cpu(self) -> int:
-        return max(self.nominal.cpu_millicores, LEAST_SCORED_CPU)
+        return max(self.nominal.cpu_millicores, MIN_SCORED_CPU)
 
     def cpu_request_at(self, overcommit_percent: int) -> int:
         if not self.divides_cpu:

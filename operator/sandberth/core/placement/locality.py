@@ -20,7 +20,7 @@ SANDBOXES_IF_PRESENT = 8
 # Such a node saves less start time than one that has the image.
 SANDBOXES_IF_PULLING = 2
 # A node with the image is preferred only if its extra load is at most this share of a node, even for a large Sandbox.
-LARGEST_SHARE_OF_A_NODE = 1 / 8
+MAX_SHARE_OF_A_NODE = 1 / 8
 # An image up to this size is pulled so quickly that placement ignores which nodes have it.
 SMALL_IMAGE_BYTES = 50 * 10**6
 # The larger an image, the more extra load is accepted on a node that has it. The increase stops at this image size.
@@ -61,7 +61,7 @@ def prefer_image(
             and tier_of(node, request) <= tier
         )
         second = best_first(islice(suitable, parameters.sample_size), request)
-        margin = _ROUNDING * search.extra_sandboxes, _ROUNDING * LARGEST_SHARE_OF_A_NODE
+        margin = _ROUNDING * search.extra_sandboxes, _ROUNDING * MAX_SHARE_OF_A_NODE
         if second and score_without(second[0], *margin, request) < first.score:
             presence = images.presence(second[0].node.facts.name, search.image, now_s)
             both = {each.node: each for each in (*second, *scored)}

@@ -12,7 +12,7 @@ from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import shuffled
 
-_MOST_KEPT_NODES = 16
+_MAX_KEPT_NODES = 16
 
 
 class Offer(NamedTuple):
@@ -40,7 +40,7 @@ class Request:
             is_offered = node.facts.name in self.offer.node_names and node.facts.allocatable.cpu_millicores > 0
             return None if is_offered and self.offer.is_usable(node) else Rejection.EXCLUDED
         why = rejection(node, self.requirements, self.excluded, self.parameters, self.now_s)
-        is_kept = node.facts.uid in self.kept or len(self.kept) >= _MOST_KEPT_NODES
+        is_kept = node.facts.uid in self.kept or len(self.kept) >= _MAX_KEPT_NODES
         return Rejection.KEPT if why is None and is_kept else why
 
     def in_random_order(self, node_names: Iterable[str]) -> Iterator[Node]:

@@ -17,7 +17,7 @@ from sandberth.core.nodes.facts import NodeFacts
 MAX_CARDS_PER_NODE = 16
 # If each placement compares at least this many nodes, the `deck` sampler carries the second-best node over into the
 # next placement's sample. In a smaller sample, too few newly drawn nodes would be left.
-FEWEST_TO_REMEMBER = 3
+MIN_K_TO_REMEMBER = 3
 
 
 class Sampler(StrEnum):
@@ -83,7 +83,7 @@ class NodeSet(Generic[N]):
 
     def remember(self, runner_up: N, sample_size: int) -> None:
         """Keep the second-best node as the first candidate of the next decision, if K is at least 3."""
-        if sample_size >= FEWEST_TO_REMEMBER:
+        if sample_size >= MIN_K_TO_REMEMBER:
             self._remembered = runner_up
 
     def sample(self, sampler: Sampler, rng: Random) -> Iterator[N]:

@@ -19,7 +19,7 @@ from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import shuffled_range
 
-_MOST_ORDERS = 32
+_MAX_ORDERS = 32
 _NO_ROOM = Load(0, 0, 0, 0)
 
 
@@ -88,7 +88,7 @@ def needed_nodes(
     if order is None or order.is_outdated(now_s):
         order = _sort_nodes(fleet, requirements, size, parameters, now_s)
     fleet.fill_orders[key] = order
-    if len(fleet.fill_orders) > _MOST_ORDERS:
+    if len(fleet.fill_orders) > _MAX_ORDERS:
         del fleet.fill_orders[next(iter(fleet.fill_orders))]
     return NeededNodes(order, order.needed(size, count))
 

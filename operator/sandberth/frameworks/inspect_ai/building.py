@@ -27,7 +27,7 @@ _REPOSITORY = "sandberth-inspect"  # All images share it, because some registrie
 _BUILDS_AT_ONCE = 4
 _LAST_LINES = 20
 _LINE_CHARACTERS = 1000
-_SHORTEST_SECRET = 4  # Hiding a value such as "1" would garble the output.
+_MIN_SECRET_LENGTH = 4  # Hiding a value such as "1" would garble the output.
 _ANSWER_SECONDS = 30.0
 _CHECK_PAUSE_SECONDS = 10.0
 _STOP_SECONDS = 5.0
@@ -91,7 +91,7 @@ class _Job:
             raise ConfigError(f"{build.dockerfile}: building it needs docker or podman on PATH; install one of them")
         self._engine = Path(engine)
         parts = ((part.strip(), name) for name, value in build.args for part in value.splitlines())
-        secrets = (each for each in parts if len(each[0]) >= _SHORTEST_SECRET)
+        secrets = (each for each in parts if len(each[0]) >= _MIN_SECRET_LENGTH)
         self._secrets = sorted(secrets, key=lambda each: -len(each[0]))
 
     async def run(self) -> Image:

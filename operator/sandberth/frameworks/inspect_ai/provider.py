@@ -331,10 +331,8 @@ def _seconds(variable: str, default: float) -> float:
         seconds = float(os.environ.get(variable) or default)
     except ValueError:
         seconds = math.nan
-    if not defaults.SHORTEST_KEEP_ALIVE_SECONDS <= seconds <= 86_400:
-        raise ConfigError(
-            f"{variable} must be a number of seconds from {defaults.SHORTEST_KEEP_ALIVE_SECONDS} to 86400"
-        )
+    if not defaults.MIN_KEEP_ALIVE_SECONDS <= seconds <= 86_400:
+        raise ConfigError(f"{variable} must be a number of seconds from {defaults.MIN_KEEP_ALIVE_SECONDS} to 86400")
     return seconds
 
 

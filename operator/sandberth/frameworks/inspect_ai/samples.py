@@ -24,8 +24,8 @@ from sandberth.kube.names import INSPECT_PREFIX, ReadyReason
 TASK_KEY = f"{INSPECT_PREFIX}task"
 SAMPLE_KEY = f"{INSPECT_PREFIX}sample"
 KEPT_FOR = timedelta(days=1)
-_LONGEST_LABEL = 63
-_LONGEST_ANNOTATION = 4096
+_MAX_LABEL_LENGTH = 63
+_MAX_ANNOTATION_LENGTH = 4096
 _FIRST_SAMPLE_SECONDS = 10.0  # Others wait no longer for an image's first sample, which may lack a node.
 _PULL_FAILURE_SECONDS = 60.0  # For this long, samples fail at once if their image could not be pulled.
 
@@ -34,8 +34,8 @@ def marks(task: str, sample: object) -> tuple[dict[str, str], dict[str, str]]:
     """Return labels and annotations that name a task and a sample. Labels allow fewer characters than IDs have."""
     texts = {TASK_KEY: task, SAMPLE_KEY: str(sample)}
     return (
-        {key: re.sub(r"[^A-Za-z0-9._-]+", "-", text)[:_LONGEST_LABEL].strip("._-") for key, text in texts.items()},
-        {key: text[:_LONGEST_ANNOTATION].encode(errors="backslashreplace").decode() for key, text in texts.items()},
+        {key: re.sub(r"[^A-Za-z0-9._-]+", "-", text)[:_MAX_LABEL_LENGTH].strip("._-") for key, text in texts.items()},
+        {key: text[:_MAX_ANNOTATION_LENGTH].encode(errors="backslashreplace").decode() for key, text in texts.items()},
     )
 
 

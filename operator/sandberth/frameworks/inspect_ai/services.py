@@ -44,7 +44,7 @@ _SECURITY_OPTIONS: dict[str, dict[str, Any]] = {
     "apparmor=unconfined": {"appArmorProfile": {"type": "Unconfined"}},
 }
 _LOCAL_PORT = re.compile(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0)[:/ ]([0-9]{2,5})\b")
-_LONGEST_PAUSE_SECONDS = 1.0
+_MAX_PAUSE_SECONDS = 1.0
 
 
 @dataclass(frozen=True)
@@ -282,6 +282,6 @@ def _health_check(check: Section) -> HealthCheck | None:
         case _:
             check.reject("test", 'must be a shell command, ["CMD", PROGRAM, ...] or ["CMD-SHELL", COMMAND]')
     # Check more often than Docker does, so that a sample starts sooner, but wait as long as Inspect would.
-    pause = min(interval, start_interval, _LONGEST_PAUSE_SECONDS)
+    pause = min(interval, start_interval, _MAX_PAUSE_SECONDS)
     grace = start_period + timeout if start_period else 0
     return HealthCheck(tuple(command), pause, timeout, grace + retries * (interval + timeout))

@@ -36,7 +36,7 @@ _TRANSIENT = frozenset(
     {"Conflict", "InternalError", "ServerTimeout", "ServiceUnavailable", "Timeout", "TooManyRequests", "Unauthorized"}
 )
 _TRANSIENT_CODES = frozenset({401, 408, 409, 425, 429})
-_TEXT_LIMIT = 500
+_MAX_TEXT_LENGTH = 500
 NO_NODE_ADDRESS = "no preferred addresses found; known addresses: []"
 # The API server's words for a webhook that cannot be called, does not finish, or returns a patch that does not fit.
 _WEBHOOK_FAILURE = re.compile("failed calling webhook|admission plugin .* failed to complete|operation does not apply")
@@ -74,7 +74,7 @@ class ApiError(SandberthError):
             document = None
         if isinstance(document, dict) and document.get("kind") == "Status":
             return cls.from_status(document, status=status, retry_after=retry_after)
-        text = body[:_TEXT_LIMIT].decode("utf-8", "replace").strip()
+        text = body[:_MAX_TEXT_LENGTH].decode("utf-8", "replace").strip()
         return cls(status, "", text or "empty response", retry_after_seconds=_seconds(retry_after))
 
     @classmethod

@@ -25,13 +25,13 @@ from sandberth.kube.api.store import Key, Store
 T = TypeVar("T")
 
 LOG = logging.getLogger(__name__)
-_LONGEST_RETRY_AFTER_SECONDS = 30.0
+_MAX_RETRY_AFTER_SECONDS = 30.0
 _SHORT_WATCH_SECONDS = 1.0
 # A busy API server closes slow watches. A watch that delivered this many events is reopened without backoff.
 _WORKING_EVENTS = 50
 _LIST_SECONDS = 60.0
 _ROLLBACK_CHECK_SECONDS = 2.0
-_REPORTED_LIMIT = 1000
+_MAX_REPORTED = 1000
 _CATCH_UP_SECONDS = 0.5
 _CATCH_UP_POLL_SECONDS = 0.02
 
@@ -203,9 +203,7 @@ class Informer(Generic[T]):
             self.obstacle = f"{self.path} cannot be read: {what}"
             if self._failing_since is None:
                 self._failing_since = self._clock()
-        pause = max(
-            watch_pause(self._failures, self._rng), min(retry_after_seconds(error), _LONGEST_RETRY_AFTER_SECONDS)
-        )
+        pause = max(watch_pause(self._failures, self._rng), min(retry_after_seconds(error), _MAX_RETRY_AFTER_SECONDS))
         level = logging.WARNING if self._failures == 1 else logging.DEBUG
         is_bug = not isinstance(error, SandberthError)
         LOG.log(level, "The stream of %s broke (%s); next try in %.1f s.", self.path, error, pause, exc_info=is_bug)
@@ -331,7 +329,7 @@ class Informer(Generic[T]):
         except msgspec.MsgspecError:
             metadata = _Metadata(name="(unreadable)")
         label = f"{metadata.namespace}/{metadata.name}"
-        if label not in self._reported and len(self._reported) < _REPORTED_LIMIT:
+        if label not in self._reported and len(self._reported) < _MAX_REPORTED:
             self._reported.add(label)
             LOG.warning("An object of %s cannot be read and is left out: %s: %s", self.path, label, problem)
         return self.store.get(metadata.uid)

@@ -13,7 +13,7 @@ Object = Mapping[str, Any]
 OBJECT_NAMES = {"operator": names.OPERATOR_LEASE, "scheduler": names.SCHEDULER_SERVICE_ACCOUNT}
 PAGE_OPTION = "--dashboard-port"
 PAGE_VARIABLE = "SANDBERTH_DASHBOARD_PORT"
-_HOST_NAME_LIMIT = 63  # A Pod's host name is truncated to this length, although its name may be longer.
+_MAX_HOST_NAME_LENGTH = 63  # A Pod's host name is truncated to this length, although its name may be longer.
 
 
 class NoOperatorPod(SandberthError):  # noqa: N818 - The name describes a result, not a fault.
@@ -39,7 +39,7 @@ def leading_pod(pods: Iterable[Object], lease: Object | None, program: str = "op
     holder = ((lease or {}).get("spec") or {}).get("holderIdentity") or ""
     host = holder.rpartition("_")[0]
     if host:
-        found = next((pod for pod in live if pod["metadata"]["name"][:_HOST_NAME_LIMIT] == host), None)
+        found = next((pod for pod in live if pod["metadata"]["name"][:_MAX_HOST_NAME_LENGTH] == host), None)
     else:
         found = next(filter(_is_ready, live), None)
     if found is not None:

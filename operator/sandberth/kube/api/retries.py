@@ -20,7 +20,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
 
 EQUAL_JITTER = (0.5, 1.0)  # Jitter only shortens a delay, so the maximum delay is never exceeded.
-_LONGEST_RETRY_AFTER_SECONDS = 60.0  # Cap Retry-After, so that a misconfigured proxy cannot stall a Sandbox forever.
+_MAX_RETRY_AFTER_SECONDS = 60.0  # Cap Retry-After, so that a misconfigured proxy cannot stall a Sandbox forever.
 
 
 class Failure(StrEnum):
@@ -64,7 +64,7 @@ def pause_after(error: SandberthError, failures: int, rng: Random) -> float:
     if not asked_for:
         return pause
     # Add jitter, because the server sends the same Retry-After for many requests.
-    return max(pause, min(asked_for, _LONGEST_RETRY_AFTER_SECONDS) * rng.uniform(1.0, 1.2))
+    return max(pause, min(asked_for, _MAX_RETRY_AFTER_SECONDS) * rng.uniform(1.0, 1.2))
 
 
 def backoff_seconds(failures: int, *, first: float, longest: float) -> float:

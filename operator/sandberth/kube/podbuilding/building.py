@@ -16,7 +16,7 @@ from sandberth.kube.podbuilding.pinning import pin
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.resources.constraints import merged_selector
 from sandberth.kube.resources.objects import ApiObject
-from sandberth.kube.resources.pods import PodSpecError
+from sandberth.kube.resources.podrequests import PodSpecError
 from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
 CONTAINER = "sandbox"

@@ -26,7 +26,7 @@ from sandberth.kube.resources.sandboxpool import PoolSpec
 _MAPS = frozenset({"labels", "annotations", "nodeSelector", "extended"})
 _EXCLUDED_FIELDS = ("lifetime", "recovery", "suspended", "pod_template")
 _VARIABLES = re.compile(r"\.env(\[|$)")
-_LONGEST_VALUE = 80
+_MAX_VALUE_LENGTH = 80
 _BEFORE_THE_PROGRAM = ("startupProbe", "readinessProbe", "livenessProbe", "lifecycle")
 
 
@@ -159,7 +159,7 @@ def _shown(path: str, value: Any) -> str:
     if isinstance(value, Mapping) or (isinstance(value, list) and any(isinstance(item, Mapping) for item in value)):
         return "set" if isinstance(value, Mapping) else f"a list of {len(value)}"
     text = msgspec.json.encode(value).decode()
-    return text if len(text) <= _LONGEST_VALUE else f"{text[:_LONGEST_VALUE]}…"
+    return text if len(text) <= _MAX_VALUE_LENGTH else f"{text[:_MAX_VALUE_LENGTH]}…"
 
 
 def _values_of(value: Any, key: str) -> Iterator[Any]:

@@ -8,7 +8,7 @@ import msgspec
 
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Constraints, Requirement, Term, Toleration
 from sandberth.kube.resources.mismatch import describe_mismatch
-from sandberth.kube.resources.pods import PodSpecError
+from sandberth.kube.resources.podrequests import PodSpecError
 
 _OPERATORS = ("In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt")
 

@@ -12,7 +12,7 @@ from sandberth.lab.sim.figures import AXIS_COLOUR, TEXT_COLOUR, saved_figure, st
 _COLOURS = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#E69F00")
 # Latencies below this floor are drawn at the floor, because a logarithmic axis cannot show 0 or less. A latency is
 # negative if the watch event arrives before the response to the create request.
-_LEAST_MS = 0.1
+_MIN_MS = 0.1
 
 
 def save_plot(runs: Sequence[Run], directory: Path) -> list[Path]:
@@ -45,7 +45,7 @@ def _draw_speed(panel: Any, run: Run, colour: str, label: str | None) -> None:
 
 def _draw_latency(panel: Any, run: Run, colour: str) -> None:
     found = sorted(
-        max(_LEAST_MS, 1000 * seconds)
+        max(_MIN_MS, 1000 * seconds)
         for record in run.records
         if (seconds := record.between("created", "placed")) is not None
     )

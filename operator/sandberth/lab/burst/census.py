@@ -13,7 +13,7 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.listing import list_all
 from sandberth.kube.api.paths import capacity_path, node_path, path_of, pod_path
 from sandberth.kube.resources.nodes import decode_node, node_facts
-from sandberth.kube.resources.pods import decode_pod
+from sandberth.kube.resources.poddecoding import decode_pod
 from sandberth.lab.burst.nodeload import Census
 
 _METRICS = path_of("metrics.k8s.io", "v1beta1", "nodes")

@@ -15,7 +15,7 @@ from sandberth.lab.burst.resources import Body, Resource
 
 _TRIES = 5
 _PAUSE_SECONDS = 0.2
-_LONGEST_PAUSE_SECONDS = 5.0
+_MAX_PAUSE_SECONDS = 5.0
 
 
 class Sender:
@@ -89,5 +89,5 @@ async def delete_object(client: Client, resource: Resource, namespace: str, name
 
 
 def _pause(error: SandberthError, attempt: int) -> float:
-    backoff = backoff_seconds(attempt, first=_PAUSE_SECONDS, longest=_LONGEST_PAUSE_SECONDS)
-    return min(retry_after_seconds(error) or backoff, _LONGEST_PAUSE_SECONDS)
+    backoff = backoff_seconds(attempt, first=_PAUSE_SECONDS, longest=_MAX_PAUSE_SECONDS)
+    return min(retry_after_seconds(error) or backoff, _MAX_PAUSE_SECONDS)

@@ -13,18 +13,18 @@ from sandberth.lab.cluster.errors import ClusterError
 
 LOOPBACK = "127.0.0.1"
 _EPHEMERAL_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
-_LOWEST = 20_000
-_HIGHEST = 65_535
+_MIN_PORT = 20_000
+_MAX_PORT = 65_535
 
 
 def candidate_ports(ephemeral: tuple[int, int]) -> range:
     """Return the ports to choose from, given the first and last ephemeral port."""
     first, last = ephemeral
-    if first - _LOWEST >= 1_000:
-        return range(_LOWEST, first)
-    if _HIGHEST - last >= 1_000:
-        return range(last + 1, _HIGHEST + 1)
-    return range(_LOWEST, _HIGHEST + 1)
+    if first - _MIN_PORT >= 1_000:
+        return range(_MIN_PORT, first)
+    if _MAX_PORT - last >= 1_000:
+        return range(last + 1, _MAX_PORT + 1)
+    return range(_MIN_PORT, _MAX_PORT + 1)
 
 
 class HeldPorts:

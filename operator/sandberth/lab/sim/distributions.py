@@ -21,7 +21,7 @@ _FORMS = (
     ("lognormal", re.compile(f"lognormal:({_NUMBER}),({_NUMBER})")),
 )
 _NORMAL = NormalDist()
-_SMALLEST = 2.0**-54
+_MIN_PROBABILITY = 2.0**-54
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class Distribution:
         elif self.kind == "exp":
             seconds = -self.first * math.log(1.0 - share)
         elif self.kind == "lognormal":
-            seconds = self.first * math.exp(self.second * _NORMAL.inv_cdf(max(share, _SMALLEST)))
+            seconds = self.first * math.exp(self.second * _NORMAL.inv_cdf(max(share, _MIN_PROBABILITY)))
         else:
             seconds = self.first
         return round(seconds * MICROSECONDS)

@@ -7,7 +7,7 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.quantity import QuantityError, format_bytes, size_quantity, whole_bytes
 from sandberth.lab.sim.distributions import Distribution, parse_times
 
-LONGEST_RUN_SECONDS = 7 * 86_400
+MAX_RUN_SECONDS = 7 * 86_400
 
 
 class MemorySize(NamedTuple):
@@ -31,7 +31,7 @@ def period_or_none(text: str) -> Distribution | None:
 
 
 def seconds_or_end(text: str) -> float | None:
-    return None if text.strip() == "end" else _number(text, 0, LONGEST_RUN_SECONDS)
+    return None if text.strip() == "end" else _number(text, 0, MAX_RUN_SECONDS)
 
 
 def rate(text: str) -> tuple[float, bool]:

@@ -4,7 +4,7 @@ import pytest
 
 from sandberth.kube import names
 from sandberth.kube.podbuilding.unbound import avoiding_full_nodes
-from sandberth.kube.resources.pods import convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
 from tests.unit.cli.doctor.test_doctor import findings
 
 MARK = {names.NODE_FULL_LABEL: "true"}

@@ -14,7 +14,7 @@ from sandberth.kube import names
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.names import Network
 from sandberth.kube.resources.network import NamespaceFacts, build_policy, decode_policy, policy_specs
-from sandberth.kube.resources.pods import convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
 
 V4 = "10.0.0.1"
 V6 = "fd00::1"

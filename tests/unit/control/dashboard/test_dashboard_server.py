@@ -12,7 +12,7 @@ import pytest
 
 from sandberth.control.dashboard import server as module
 from sandberth.control.dashboard.newest import Newest
-from sandberth.control.dashboard.server import MOST_WATCHERS, DashboardServer, is_own_host, page_text, policy_of
+from sandberth.control.dashboard.server import MAX_WATCHERS, DashboardServer, is_own_host, page_text, policy_of
 from sandberth.core.errors import SandberthError
 
 Url = Callable[[str], str]
@@ -199,7 +199,7 @@ async def test_dashboard_rejects_viewers_over_the_limit_until_others_disconnect(
     http: aiohttp.ClientSession, url: Url, server: DashboardServer
 ) -> None:
     async with contextlib.AsyncExitStack() as stack:
-        for _ in range(MOST_WATCHERS):
+        for _ in range(MAX_WATCHERS):
             await stack.enter_async_context(http.get(url("/events")))
         async with http.get(url("/events")) as refused:
             assert refused.status == 503

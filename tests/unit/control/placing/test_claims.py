@@ -295,7 +295,7 @@ async def test_warm_pod_awaiting_its_command_is_patched_again_after_the_handover
     uid = await harness.begin_claim()
     await harness.step(uid)
     if has_restarted:
-        harness.reconciler.memories.clear()
+        harness.reconciler.notes.clear()
         harness.now_s += 60
 
     await harness.step(uid)

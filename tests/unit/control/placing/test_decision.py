@@ -31,7 +31,7 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.facts import NodeSettings, Taint
 from sandberth.core.placement.parameters import Parameters
 from sandberth.kube.names import MissReason, Network, PlacedReason
-from sandberth.kube.resources.pods import convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.kube.resources.sandbox import Sandbox
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold
 

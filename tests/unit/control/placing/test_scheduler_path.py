@@ -338,7 +338,7 @@ async def test_deleting_a_sandbox_with_an_unbound_pod_frees_its_pod_and_capacity
 
     assert harness.api.verbs() == ["create", "status", "delete"]
     assert held(harness) == {}
-    assert uid not in harness.reconciler.memories
+    assert uid not in harness.reconciler.notes
 
 
 async def test_unanswered_create_of_a_pod_pinned_to_a_node_is_repeated_unchanged(harness: Harness) -> None:

@@ -171,8 +171,8 @@ async def test_renewed_lifetime_keeps_the_unbound_pod():
 
 
 async def test_number_of_unbound_pods_is_limited_for_each_size_and_in_all(monkeypatch):
-    monkeypatch.setattr(unboundpods, "MOST_OF_ONE_SIZE", 2)
-    monkeypatch.setattr(unboundpods, "MOST_IN_ALL", 3)
+    monkeypatch.setattr(unboundpods, "MAX_UNBOUND_OF_ONE_SIZE", 2)
+    monkeypatch.setattr(unboundpods, "MAX_UNBOUND_IN_NAMESPACE", 3)
     harness = without_room()
     sizes = {"a": "1", "b": "1", "c": "1", "d": "2", "e": "3"}
     for name, cpu in sizes.items():

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from sandberth.control.pools.inventory import take_inventory
-from sandberth.control.pools.memory import PoolBackoff, PoolMemory
+from sandberth.control.pools.notes import PoolBackoff, PoolNotes
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
@@ -94,7 +94,7 @@ def test_pool_backs_off_from_creating_pods_after_five_nodes_reject_them_in_quick
 
 async def test_max_age_of_a_slowly_starting_warm_pod_counts_from_when_it_became_ready():
     harness = Harness()
-    memory = PoolMemory()
+    memory = PoolNotes()
     name = add_warm_pod(harness)
 
     def counts_after(seconds):

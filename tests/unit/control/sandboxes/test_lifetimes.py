@@ -58,7 +58,7 @@ async def test_operator_restart_delays_the_deletion_of_a_finished_sandbox_by_at_
     uid = await finished(harness, ttl=7 * 86_400)
 
     for days, is_deleted in ((7.9, False), (8.1, True)):
-        harness.reconciler.memories.clear()
+        harness.reconciler.notes.clear()
         harness.state.wall_s = (datetime.now(UTC) + timedelta(days=days)).timestamp
         await harness.step(uid)
         assert ("delete sandbox" in harness.api.verbs()) == is_deleted
@@ -70,7 +70,7 @@ async def test_new_leader_counts_the_start_deadline_from_when_it_first_sees_the_
     await harness.step(uid)
     harness.pod()["metadata"]["creationTimestamp"] = AN_HOUR_AGO
     harness.set_pod_status()
-    harness.reconciler.memories.clear()
+    harness.reconciler.notes.clear()
 
     for seconds, phase in ((0, "Starting"), (599, "Starting"), (2, "Failed")):
         harness.now_s += seconds

@@ -279,7 +279,7 @@ async def test_start_duration_metric_counts_a_sandbox_once_if_its_pod_is_replace
     uid = harness.apply()
     await runs()
     first = starts()
-    harness.reconciler.memories.clear()  # Clearing the reconciler's in-memory state simulates an operator restart.
+    harness.reconciler.notes.clear()  # Clearing the reconciler's in-memory state simulates an operator restart.
     await harness.step(uid)
     harness.now_s += 86_400
     harness.remove_pod()
@@ -306,7 +306,7 @@ async def test_deleted_sandbox_leaves_no_pod_behind_even_if_its_pod_create_was_u
     assert harness.api.verbs() == ["create", "create", "delete"]
     harness.remove_pod()
     await harness.step(uid)
-    assert uid not in harness.reconciler.memories
+    assert uid not in harness.reconciler.notes
 
 
 async def test_pod_whose_owner_reference_was_just_removed_is_not_deleted_with_its_sandbox(harness: Harness) -> None:
@@ -595,7 +595,7 @@ async def test_pending_sandbox_that_is_unreadable_or_in_backoff_does_not_block_t
     if obstacle == "unreadable":
         harness.put_sandbox(harness.sandbox("first") | {"spec": {}})
     elif obstacle == "paused":
-        harness.reconciler.memories[first].backoff._replace_at_s = harness.now_s + 60
+        harness.reconciler.notes[first].backoff._replace_at_s = harness.now_s + 60
     else:
         harness.state.stores.mark_sandboxes_unverified()
         harness.api.get = AsyncMock(side_effect=ApiError(500, "InternalError", "broken"))

@@ -52,7 +52,7 @@ async def test_new_leader_replaces_the_pod_of_an_edited_sandbox_unless_only_the_
     harness = Harness()
     uid = harness.apply(lifetime=until(2098))
     await harness.reconciler.reconcile(uid)
-    harness.reconciler.memories.clear()
+    harness.reconciler.notes.clear()
 
     harness.edit(**change)
     await harness.step(uid)

@@ -109,7 +109,7 @@ def test_new_node_with_the_name_of_a_deleted_node_has_no_images():
 
 
 def test_index_of_container_images_on_nodes_stays_bounded_as_images_come_and_go(monkeypatch):
-    monkeypatch.setattr(module, "MOST_REMEMBERED", 10)
+    monkeypatch.setattr(module, "MAX_REMEMBERED_IMAGES", 10)
     images = Images()
     sizes = []
 

@@ -10,7 +10,7 @@ import pytest
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Constraints, Rejection, Toleration
 from sandberth.core.nodes.facts import Taint
-from sandberth.core.placement.bestofk import MOST_SEARCHED
+from sandberth.core.placement.bestofk import MAX_NODES_SEARCHED
 from tests.builders import GIB, NOW_S, a_fleet, a_node, an_allocatable, some_requirements
 from tests.placing import choose, choose_among
 from tests.unit.core.placement.test_pressure import BURSTING, ON, ONE_SIZE, fill, fleet_of, report, run, why_not
@@ -71,4 +71,4 @@ def test_search_for_a_node_that_is_not_busy_is_limited():
         fleet, names, ONE_SIZE, usable=lambda node: not checked.append(node), parameters=ON, rng=Random(1), now_s=NOW_S
     )
 
-    assert (choice.compared, len(checked)) == (3, MOST_SEARCHED)
+    assert (choice.compared, len(checked)) == (3, MAX_NODES_SEARCHED)

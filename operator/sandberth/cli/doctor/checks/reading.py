@@ -23,7 +23,8 @@ from sandberth.kube.api.paths import (
     pool_path,
     sandbox_path,
 )
-from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.lab.cluster.running import programs_of_cluster
 
 T = TypeVar("T")

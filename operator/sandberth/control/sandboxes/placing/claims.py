@@ -34,7 +34,8 @@ from sandberth.kube.names import MissReason
 from sandberth.kube.podbuilding.building import pod_metadata
 from sandberth.kube.podbuilding.launcher import ProgramError
 from sandberth.kube.podbuilding.warmpod import claim_patch, resync_patch
-from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.podterms import anti_affinity_terms
 from sandberth.kube.resources.sandbox import Decision
 
@@ -58,7 +59,7 @@ class Claims:
 
     async def find(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
         """Return the warm Pod that a Sandbox may take, or why there is none. Return None if it looks for none."""
-        claim = work.memory.claim
+        claim = work.notes.claim
         placement = work.status.placement or Decision()
         if (placement.cold_attempt or 0) > placement.attempt:
             return None
@@ -111,7 +112,7 @@ class Claims:
         if not has_ready_pod(state, sandbox):
             return False
         requirements = (await Validator(state).validate(sandbox)).requirements
-        excluded = work.memory.excluded.refresh(state.fleet.nodes, work.now_s, sandbox.spec)
+        excluded = work.notes.excluded.refresh(state.fleet.nodes, work.now_s, sandbox.spec)
         excluded |= self._waits.kept_for_others(work.uid)
         return requirements is not None and isinstance(await self._choose_pod(work, requirements, excluded), Hit)
 
@@ -125,8 +126,8 @@ class Claims:
         sandbox = work.sandbox
         template = work.sandbox.spec.pod_template
         found = find_warm_pod(state, sandbox, requirements, excluded)
-        if isinstance(found, Hit) and work.memory.claim.rejection:
-            return Miss(found.cached, MissReason.CLAIM_REJECTED, work.memory.claim.rejection)
+        if isinstance(found, Hit) and work.notes.claim.rejection:
+            return Miss(found.cached, MissReason.CLAIM_REJECTED, work.notes.claim.rejection)
         if isinstance(found, Hit) and template is not None:
             labels = pod_metadata(sandbox)["labels"]
             if terms := anti_affinity_terms(template.spec.get("affinity"), sandbox.namespace, labels):
@@ -145,8 +146,8 @@ class Claims:
         number = work.next_attempt
         pool = hit.cached.pool.name
         state.warm.hold(work.uid, hit.pod.uid)
-        work.memory.claim.hit = hit
-        work.memory.claim.hit_version = work.seen.resource_version
+        work.notes.claim.hit = hit
+        work.notes.claim.hit_version = work.seen.resource_version
         parameters = state.flags.parameters
         record = decision_record(hit.decision, number, parameters, work.now)
         record = record.model_copy(update={"pool": pool, "pod_uid": hit.pod.uid})
@@ -167,26 +168,26 @@ class Claims:
         LOG.info(text, sandbox.namespace, sandbox.name, number, hit.pod.name, extra=EVERY_ONE)
         state.metrics.count_decision(parameters.mode, hit.decision)
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
-        if not work.memory.pod.start_is_counted:
-            state.metrics.count_start(state.now_s() - work.memory.attempts.first_seen_s, warm=True)
+        if not work.notes.pod.start_is_counted:
+            state.metrics.count_start(state.now_s() - work.notes.attempts.first_seen_s, warm=True)
 
     def _count_miss(self, work: Work, miss: Miss) -> None:
-        if work.memory.claim.missed_attempt != work.next_attempt:
+        if work.notes.claim.missed_attempt != work.next_attempt:
             self._state.metrics.pool_misses.labels(miss.reason).inc()
             miss.cached.misses += 1
             miss.cached.last_miss = statuses.shortened(f"Sandbox {work.sandbox.name}: {miss.detail}")
             self._state.warm.notify(miss.cached.pool.uid)
-        work.memory.claim.missed_attempt = work.next_attempt
-        work.memory.claim.miss_message = miss.message
+        work.notes.claim.missed_attempt = work.next_attempt
+        work.notes.claim.miss_message = miss.message
 
     async def complete(self, work: Work) -> Result | None:
         """Hand the Sandbox the warm Pod that its status names. Return None if that Pod is gone or unusable."""
-        work.memory.claim.forget_hit()
-        work.memory.placing.forget_requirements()
-        if work.memory.deleted_pod_uid == work.seen.claimed_pod and work.memory.claim.rejection:
+        work.notes.claim.forget_hit()
+        work.notes.placing.forget_requirements()
+        if work.notes.deleted_pod_uid == work.seen.claimed_pod and work.notes.claim.rejection:
             # The warm Pod could not be handed over and was deleted, but recording that in the Sandbox's status failed.
             # Repeat the status write.
-            return await self._give_up(work, work.memory.claim.rejection)
+            return await self._give_up(work, work.notes.claim.rejection)
         pod = self._state.stores.pods.get(work.seen.claimed_pod) or await self._reader.read_claimed_pod(work)
         if pod is None or pod.controller_uid is None or pod.namespace != work.sandbox.namespace:
             # The lost warm Pod may already have run the Sandbox's command, so `spec.recovery` decides whether the
@@ -208,7 +209,7 @@ class Claims:
             if not self._reader.is_unchanged(work):
                 return DONE
             return await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
-        began_s = work.memory.claim.hand_over.start(pod.uid, work.now_s)
+        began_s = work.notes.claim.hand_over.start(pod.uid, work.now_s)
         try:
             patch = claim_patch(work.sandbox, work.status.attempt, pod, datetime.fromtimestamp(state.wall_s(), UTC))
             claimed = convert_pod(await state.api.patch_pod(pod, patch))
@@ -218,7 +219,7 @@ class Claims:
                 return await self._withdraw(work, pod, f"the claim of Pod {pod.name} failed: {error}")
             await self._reader.read_claimed_pod(work)
             raise
-        work.memory.claim.claimed_s = state.now_s()
+        work.notes.claim.claimed_s = state.now_s()
         state.warm.claims.add_claim(state.now_s())
         state.metrics.pool_hits.inc()
         if pod.warm is not None and (cached := state.warm.pools.get(pod.namespace, {}).get(pod.warm.pool_name)):
@@ -232,8 +233,8 @@ class Claims:
         if not await self._state.api.delete_warm_pod(pod):
             await self._reader.read_claimed_pod(work)
             return Result(_RESYNC_AFTER_SECONDS)
-        work.memory.deleted_pod_uid = pod.uid
-        work.memory.claim.rejection = message
+        work.notes.deleted_pod_uid = pod.uid
+        work.notes.claim.rejection = message
         return await self._give_up(work, message)
 
     async def _give_up(self, work: Work, message: str) -> Result:
@@ -243,9 +244,9 @@ class Claims:
         """Patch a claimed Pod again, so that a kubelet which missed the claim does not wait for its next sync."""
         if pod.claimed is None or not pod.claimed.needs_resync or pod.terminal or pod.deleting:
             return DONE
-        if work.memory.claim.claimed_s is None:
-            work.memory.claim.claimed_s = work.now_s
-        if (seconds_left := work.memory.claim.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()) > 0:
+        if work.notes.claim.claimed_s is None:
+            work.notes.claim.claimed_s = work.now_s
+        if (seconds_left := work.notes.claim.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()) > 0:
             return Result(seconds_left)
         changed = convert_pod(await self._state.api.patch_pod(pod, resync_patch(pod)))
         self._state.stores.pods.observe(changed, in_stream=False)

@@ -40,35 +40,35 @@ class Creates:
         except Rejected as answer:
             if self._adapt(work, answer.error):
                 return REQUEUE
-            return rejected(rejection_reason(answer.error), answer.error.message, work.memory.placing.requirements)
+            return rejected(rejection_reason(answer.error), answer.error.message, work.notes.placing.requirements)
         except NameTaken as taken:
-            return rejected(PlacedReason.POD_NAME_TAKEN, str(taken), work.memory.placing.requirements)
+            return rejected(PlacedReason.POD_NAME_TAKEN, str(taken), work.notes.placing.requirements)
         except Unanswered as error:
             self._waits.forget(work.uid)
-            request = work.memory.attempts.open_request
+            request = work.notes.attempts.open_request
             result = Result(self._waits.pause_after_create(request, error.error))
             if request is None or not request.is_overdue(self._state.now_s()):
                 return result
             message = f"the {_request_of(work)} is not answered, the same one is sent again: {error}"
             return min(result, await self._report_unanswered(work, message))
-        work.memory.backoff.forget_rejections()
+        work.notes.backoff.forget_rejections()
         self._waits.for_quota.remove(work.uid)
         return pod if pod is not None and pod.unbound is None and self._reader.is_unchanged(work) else REQUEUE
 
     def _adapt(self, work: Work, error: ApiError) -> bool:
         """Return whether the next Pod is built in another way, so that it need not wait for a backoff."""
-        memory = work.memory.placing
+        notes = work.notes.placing
         if needs_non_root(work.sandbox, work.run_as(self._state.settings.run_as), error):
-            memory.root_is_forbidden = True
+            notes.root_is_forbidden = True
             return True
-        if is_avoidable(error.message) and not memory.has_adapted:
-            memory.has_adapted = True
+        if is_avoidable(error.message) and not notes.has_adapted:
+            notes.has_adapted = True
             return True
         return False
 
     async def _send_once(self, work: Work) -> PodFacts | None:
         """Send the request to create the Pod, and report in the status if the response is slow."""
-        attempts = work.memory.attempts
+        attempts = work.notes.attempts
         if attempts.open_request is not None and attempts.open_request.began_s is None:
             attempts.open_request.began_s = work.now_s
         sending = asyncio.ensure_future(self._binder.send(work.uid, attempts))
@@ -76,7 +76,7 @@ class Creates:
             done, _ = await asyncio.wait({sending}, timeout=_REPORT_SILENCE_AFTER_SECONDS)
             # Report in the Sandbox's status that creating the Pod is slow, unless that would overwrite the reason why
             # an earlier create request was rejected.
-            if not done and not work.memory.backoff.rejections:
+            if not done and not work.notes.backoff.rejections:
                 # A failure to report the slow create in the status must not stop the wait for the create's response.
                 with suppress(SandberthError):
                     await self._report_unanswered(work, f"the {_request_of(work)} is not answered yet")
@@ -106,5 +106,5 @@ class Creates:
 
 
 def _request_of(work: Work) -> str:
-    request = work.memory.attempts.open_request
+    request = work.notes.attempts.open_request
     return "binding" if request is not None and request.binds_pod_uid else "create"

@@ -32,7 +32,8 @@ from sandberth.kube.podbuilding.admitted import as_admitted, with_admitted_nodes
 from sandberth.kube.podbuilding.building import build_pod, build_unplaced_pod
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.podbuilding.unbound import as_unbound, source_of
-from sandberth.kube.resources.pods import PodFacts, PodSpecError
+from sandberth.kube.resources.podrequests import PodSpecError
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
 _SHORTAGES = frozenset(

@@ -91,7 +91,7 @@ class Placer:
                 _open_request(work, inputs, node.facts.name, pod, record)
                 return await self.create(work)
             case CreateUnbound(pod, requirements):
-                if work.memory.placing.has_asked_in_vain or may_meet_full_nodes(self._state, requirements):
+                if work.notes.placing.has_asked_in_vain or may_meet_full_nodes(self._state, requirements):
                     pod = for_autoscalers(self._state, pod)
                 _open_request(work, inputs, "", pod, None)
                 return await self.create(work)
@@ -100,7 +100,7 @@ class Placer:
                 _open_request(work, inputs, node.facts.name, binding(facts, node.facts), record)
                 return await self.create(work)
             case Replace(facts, why):
-                work.memory.placing.has_asked_in_vain |= action.has_asked_in_vain
+                work.notes.placing.has_asked_in_vain |= action.has_asked_in_vain
                 return await self._replace(work, facts, why)
             case ReplaceForNode(_, facts):
                 return await self._replace(work, facts, "it had only asked for a node, and one has room now")
@@ -111,8 +111,8 @@ class Placer:
                 return await self.create(work)
             case Wait():
                 self._count(action.choice, seconds)
-                if action.until in {Until.ROOM, Until.ITS_TURN} and work.memory.placing.waits_since_s is None:
-                    work.memory.placing.waits_since_s = work.now_s
+                if action.until in {Until.ROOM, Until.ITS_TURN} and work.notes.placing.waits_since_s is None:
+                    work.notes.placing.waits_since_s = work.now_s
                 return await self._wait(work, await self._after_dry_run(work, inputs, action), inputs.excluded)
         self._waits.stop_waiting(work)
         return REQUEUE
@@ -137,18 +137,18 @@ class Placer:
         """Return None if the Sandbox has changed meanwhile. Stop early if it must wait anyway, to save requests."""
         state = self._state
         sandbox = work.sandbox
-        memory = work.memory
+        notes = work.notes
         inputs = SandboxInputs(work.next_attempt, work.run_as(state.settings.run_as), work.seen.waits_for)
         if unbound is not None:
             inputs.pod = unbound
             inputs.attempt = work.number_of(unbound)
-            memory.attempts.count(inputs.attempt)
+            notes.attempts.count(inputs.attempt)
             inputs.may_bind = await state.unbound.is_permitted()
-            inputs.has_asked_in_vain = memory.placing.has_asked_in_vain
-        inputs.backoff_seconds = memory.backoff.seconds_left(work.now_s, sandbox.spec)
+            inputs.has_asked_in_vain = notes.placing.has_asked_in_vain
+        inputs.backoff_seconds = notes.backoff.seconds_left(work.now_s, sandbox.spec)
         if inputs.backoff_seconds > 0:
-            is_rejected = memory.backoff.is_rejected(work.now_s, sandbox.spec)
-            return replace(inputs, backoff_reason=memory.backoff.reason if is_rejected else None)
+            is_rejected = notes.backoff.is_rejected(work.now_s, sandbox.spec)
+            return replace(inputs, backoff_reason=notes.backoff.reason if is_rejected else None)
 
         if not await self._reader.confirm_network_known(work):
             return None
@@ -168,8 +168,8 @@ class Placer:
         await self._waits.priorities.refresh(inputs.requirements.priority_class)
         if not await self._reader.confirm_current(work) or not self._reader.is_unchanged(work):
             return None
-        inputs.excluded = memory.excluded.refresh(state.fleet.nodes, work.now_s, sandbox.spec)
-        if memory.excluded.failed_starts or memory.excluded.failed_nodes:
+        inputs.excluded = notes.excluded.refresh(state.fleet.nodes, work.now_s, sandbox.spec)
+        if notes.excluded.failed_starts or notes.excluded.failed_nodes:
             # A Sandbox has only a few Pods, so it must not spend another on the try of a failing node.
             inputs.excluded |= failing_nodes(state, sandbox.namespace)
         if unbound is None:
@@ -188,9 +188,9 @@ class Placer:
     async def _gather_for_unbound_pod(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
         state = self._state
         sandbox = work.sandbox
-        memory = work.memory.placing
+        notes = work.notes.placing
         inputs.admission_changes_placement = state.admission.changes_placement(sandbox.namespace)
-        inputs.waited_seconds = memory.waited_seconds(work.now_s)
+        inputs.waited_seconds = notes.waited_seconds(work.now_s)
         if not inputs.admission_changes_placement and seconds_until_asking(requirements, inputs, self._cluster()) > 0:
             return
         inputs.may_bind = await state.unbound.is_permitted()
@@ -200,9 +200,9 @@ class Placer:
             sandbox, requirements, inputs, self._cluster()
         ):
             source = source_of(sandbox, inputs.network)
-            if memory.dry_run is None or memory.dry_run[0] != source or memory.dry_run[1] is None:
-                memory.dry_run = source, (await self._dry_run(work, inputs)).pod
-            inputs.dry_run_pod = memory.dry_run[1]
+            if notes.dry_run is None or notes.dry_run[0] != source or notes.dry_run[1] is None:
+                notes.dry_run = source, (await self._dry_run(work, inputs)).pod
+            inputs.dry_run_pod = notes.dry_run[1]
 
     async def _can_preempt(self, inputs: SandboxInputs, requirements: Requirements) -> bool:
         if not inputs.may_bind or self._state.settings.scheduler_after_seconds is None:
@@ -211,18 +211,18 @@ class Placer:
 
     def _gather_for_cold_start(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
         waits = self._waits
-        memory = work.memory
+        notes = work.notes
         if (cleared := self._claims.cleared_node(work)) is not None:
             inputs.requirements = requirements = replace(requirements, preferred_node=cleared)
         requirements = admitted_requirements(requirements, inputs)
         inputs.quota_rejection = None if inputs.pod else waits.quota_rejection_ahead(work)
-        inputs.last_node_failure = memory.excluded.last_message
-        inputs.was_unschedulable = memory.excluded.has_unbindable
+        inputs.last_node_failure = notes.excluded.last_message
+        inputs.was_unschedulable = notes.excluded.has_unbindable
         inputs.has_equal_ahead = waits.for_node.must_wait(work.uid, waits.group_of(requirements, inputs.excluded))
         inputs.priority_problem = waits.priorities.problem
-        inputs.waited_seconds = memory.placing.waited_seconds(work.now_s)
-        inputs.recheck_seconds = memory.excluded.next_end_s(work.now_s) - work.now_s
-        if memory.placing.requirements_for(work.sandbox.generation) is None:
+        inputs.waited_seconds = notes.placing.waited_seconds(work.now_s)
+        inputs.recheck_seconds = notes.excluded.next_end_s(work.now_s) - work.now_s
+        if notes.placing.requirements_for(work.sandbox.generation) is None:
             inputs.recheck_seconds = min(inputs.recheck_seconds, _RECHECK_SECONDS)
 
     def _cluster(self) -> ClusterInputs:
@@ -231,14 +231,14 @@ class Placer:
 
     async def _validate(self, work: Work) -> tuple[Requirements | None, str]:
         """Return the requirements of the last valid spec, and what is wrong with the current one."""
-        memory = work.memory.placing
-        if (known := memory.requirements_for(work.sandbox.generation)) is not None:
+        notes = work.notes.placing
+        if (known := notes.requirements_for(work.sandbox.generation)) is not None:
             return known, ""
         verdict = await Validator(self._state).validate(work.sandbox)
         if verdict.requirements is not None and not verdict.depends_on_other_objects:
-            memory.requirements = verdict.requirements
-            memory.checked_generation = work.sandbox.generation
-        return verdict.requirements or memory.requirements, verdict.message
+            notes.requirements = verdict.requirements
+            notes.checked_generation = work.sandbox.generation
+        return verdict.requirements or notes.requirements, verdict.message
 
     async def _ask_failing_webhook(self, work: Work, inputs: SandboxInputs) -> str:
         """While a namespace's webhook fails, ask with a dry run, which needs no node. Return the failure if it lasts.
@@ -280,12 +280,12 @@ class Placer:
         left_to_scheduler = scheduler_features(sandbox.spec)
         message = placed_message(choice, parameters, create.requirements, ignored, left_to_scheduler)
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
-        work.memory.backoff.end()
+        work.notes.backoff.end()
         self._waits.for_node.remove_placed(work.ticket)
         return Record.encode(number, record, message)
 
     async def _replace(self, work: Work, unbound: PodFacts, why: str) -> Result:
-        work.memory.pod.taken_by = why
+        work.notes.pod.taken_by = why
         return await self._remover.remove(work, unbound, only_if_unchanged=True)
 
     def _count(self, choice: NodeChoice | None, seconds: float) -> None:
@@ -357,7 +357,7 @@ class Placer:
 def _open_request(
     work: Work, inputs: SandboxInputs, node_name: str, body: dict[str, Any], record: Record | None
 ) -> None:
-    attempts = work.memory.attempts
+    attempts = work.notes.attempts
     attempt_id = work.sandbox.attempt_id(inputs.attempt)
     binds_pod_uid = "" if inputs.pod is None else inputs.pod.uid
     attempts.open_request = OpenRequest(inputs.attempt, attempt_id, node_name, body, inputs.requirements, binds_pod_uid)

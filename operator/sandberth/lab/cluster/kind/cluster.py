@@ -40,7 +40,7 @@ from sandberth.lab.cluster.programs import ensure_programs
 from sandberth.lab.cluster.progress import Progress, QuietProgress
 
 _LABEL = "io.x-k8s.kind.cluster"
-_LONGEST_NAME = 39  # "sandberth-NAME-control-plane" is a host name, so it is limited to 63 characters.
+_MAX_NAME_LENGTH = 39  # "sandberth-NAME-control-plane" is a host name, so it is limited to 63 characters.
 _READY_SECONDS = 180.0
 _RESTART_SECONDS = 60.0
 _POLL_SECONDS = 0.3
@@ -75,8 +75,8 @@ class KindCluster(Cluster):
         """
         progress = progress or QuietProgress()
         cluster = cls(name, find_docker())
-        if len(name) > _LONGEST_NAME:
-            raise ClusterError(f"{name} is too long for a kind cluster: {_LONGEST_NAME} characters at the most")
+        if len(name) > _MAX_NAME_LENGTH:
+            raise ClusterError(f"{name} is too long for a kind cluster: {_MAX_NAME_LENGTH} characters at the most")
         if (cluster.directory / "state.json").exists():
             raise ClusterError(f"{name} is a local cluster; take it down first, or choose another --name")
         with locked(cluster.lock):

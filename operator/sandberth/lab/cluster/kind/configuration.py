@@ -2,7 +2,7 @@
 
 import yaml
 
-_LEAST_NODE_BYTES = 2 * 2**30  # kubeadm asks for this much, and the control plane's Pods are limited to it too.
+_MIN_NODE_BYTES = 2 * 2**30  # kubeadm asks for this much, and the control plane's Pods are limited to it too.
 
 
 def kind_configuration(workers: int, host_memory_bytes: int) -> str:
@@ -10,7 +10,7 @@ def kind_configuration(workers: int, host_memory_bytes: int) -> str:
 
     Each kubelet sees all of it, so Pods could otherwise exhaust the host while every node looks half empty.
     """
-    share = max(host_memory_bytes // (workers + 1), _LEAST_NODE_BYTES)
+    share = max(host_memory_bytes // (workers + 1), _MIN_NODE_BYTES)
     reserved = {"memory": f"{max(0, host_memory_bytes - share) // 2**20}Mi"}
     # On cgroup v1 the first is the default already.
     kubelet = {"singleProcessOOMKill": True, "podPidsLimit": 4096, "systemReserved": reserved}

@@ -14,7 +14,7 @@ from sandberth.kube.resources.pods import PodFacts
 
 
 @dataclass(slots=True)
-class PlacingMemory:
+class PlacingNotes:
     requirements: Requirements | None = None
     checked_generation: int = 0
     root_is_forbidden: bool = False  # True once Pod Security has rejected the Sandbox's Pod for running as root.
@@ -36,7 +36,7 @@ class PlacingMemory:
 
 
 @dataclass(slots=True)
-class ClaimMemory:
+class ClaimNotes:
     # The warm Pod chosen for the Sandbox. The choice holds while the Sandbox's resourceVersion equals `hit_version`.
     hit: Hit | None = None
     hit_version: int = 0
@@ -52,7 +52,7 @@ class ClaimMemory:
 
 
 @dataclass(slots=True)
-class PodMemory:
+class PodNotes:
     start_is_counted: bool = False
     # Why the cluster is removing the Sandbox's Pod, such as an eviction or a deleted node, if known.
     taken_by: str | None = None
@@ -64,13 +64,13 @@ class PodMemory:
 
 
 @dataclass(slots=True)
-class SandboxMemory:
+class SandboxNotes:
     attempts: Attempts
     backoff: Backoff = field(default_factory=Backoff)
     excluded: ExcludedNodes = field(default_factory=ExcludedNodes)
-    placing: PlacingMemory = field(default_factory=PlacingMemory)
-    claim: ClaimMemory = field(default_factory=ClaimMemory)
-    pod: PodMemory = field(default_factory=PodMemory)
+    placing: PlacingNotes = field(default_factory=PlacingNotes)
+    claim: ClaimNotes = field(default_factory=ClaimNotes)
+    pod: PodNotes = field(default_factory=PodNotes)
     deleted_pod_uid: str | None = None  # The UID of the Pod whose deletion the API server has confirmed.
     # The resourceVersion at which the operator deleted the Sandbox, kept so that the delete is not sent twice.
     deleted_version: int | None = None
@@ -87,13 +87,13 @@ class SandboxMemory:
         self.attempts.record = self.pod.taken_by = None
 
 
-class Memories(dict[str, SandboxMemory]):
+class NotesBySandbox(dict[str, SandboxNotes]):
     """Maps the UID of each Sandbox to what the operator remembers about it between reconciles."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
 
-    def ensure(self, uid: str) -> SandboxMemory:
+    def ensure(self, uid: str) -> SandboxNotes:
         if uid not in self:
-            self[uid] = SandboxMemory(Attempts(self._now_s()))
+            self[uid] = SandboxNotes(Attempts(self._now_s()))
         return self[uid]

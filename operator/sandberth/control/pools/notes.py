@@ -62,7 +62,7 @@ class PoolBackoff:
 
 
 @dataclass(slots=True)
-class PoolMemory:
+class PoolNotes:
     """Holds the in-memory state of one pool. The dictionaries are keyed by the UID of a Pod."""
 
     generation: int = 0
