@@ -37,10 +37,11 @@ Answer = Reply | Callable[[Request], Reply]
 
 
 class HttpFake:
-    """A fake HTTP server that sends a scripted response for each known path and 404 otherwise, and records requests."""
+    """Sends the response that `answers` has for a request's path, or else `otherwise`, and records the requests."""
 
     def __init__(self, pair: Pair | None = None) -> None:
         self.answers: dict[str, Answer] = {}
+        self.otherwise: Answer = Reply(b"404 page not found", 404)
         self.seen: list[Request] = []
         self.connections = 0
         self.over = threading.Event()
@@ -78,7 +79,7 @@ class HttpFake:
         with self._arrived:
             self.seen.append(request)
             self._arrived.notify_all()
-        answer = self.answers.get(_bare(request.path), Reply(b"404 page not found", 404))
+        answer = self.answers.get(_bare(request.path), self.otherwise)
         return answer(request) if callable(answer) else answer
 
 
@@ -88,6 +89,7 @@ def _bare(path: str) -> str:
 
 class _Server(ThreadingHTTPServer):
     daemon_threads = True
+    request_queue_size = 200  # The API server and `sandberth doctor` open many connections at once.
     fake: HttpFake
 
 
@@ -112,6 +114,9 @@ class _Handler(BaseHTTPRequestHandler):
         pass
 
     def do_GET(self) -> None:
+        self._serve()
+
+    def do_POST(self) -> None:
         self._serve()
 
     def do_PATCH(self) -> None:

@@ -9,10 +9,9 @@ import os
 from collections import Counter
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from threading import Thread
 from unittest.mock import patch
 
 from typer.testing import CliRunner
@@ -27,6 +26,7 @@ from sandberth.lab.cluster.processes import Process
 from sandberth.lab.cluster.running import RunningPrograms
 from sandberth.lab.cluster.state import ClusterOptions, ClusterState
 from sandberth.lab.statistics import rounded
+from tests.http_fake import Reply, http_fake
 from tests.unit.bench_builders import a_record, a_run
 
 TYPES = {
@@ -45,9 +45,10 @@ NOW = datetime.now(UTC).isoformat()
 
 def output_lines():
     """Yield an interface line for each key in the JSON output of each command."""
-    with _api_server(a_cluster()) as server, TemporaryDirectory() as folder:
+    with http_fake() as server, TemporaryDirectory() as folder:
+        server.otherwise = partial(_api_reply, a_cluster())
         kubeconfig = Path(folder) / "kubeconfig"
-        kubeconfig.write_text(json.dumps(a_kubeconfig(server)))
+        kubeconfig.write_text(json.dumps(a_kubeconfig(server.url)))
         cluster = ("--kubeconfig", str(kubeconfig))
         yield from _lines("top", _printed("top", *cluster))
         yield from _lines("explain", _printed("explain", "runs", *cluster), _printed("explain", "waits", *cluster))
@@ -66,45 +67,17 @@ def output_lines():
         yield from _lines("cluster status", _printed("cluster", "status"))
 
 
-@contextmanager
-def _api_server(documents):
-    """Yield the URL of a server that serves these documents by path and allows every request."""
-
-    class Answers(BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-
-        def do_GET(self):
-            path = self.path.partition("?")[0]
-            if path in documents:
-                self.answer(200, documents[path])
-            elif name := path.partition("/pods/")[2]:
-                self.answer(404, {"kind": "Status", "reason": "NotFound", "details": {"name": name, "kind": "pods"}})
-            else:
-                self.answer(404, {})
-
-        def do_POST(self):
-            self.rfile.read(int(self.headers["Content-Length"]))
-            self.answer(201, {"status": {"allowed": True}})
-
-        def answer(self, status, document):
-            body = json.dumps(document).encode()
-            self.send_response(status)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-        def log_message(self, *_):
-            pass
-
-    class Server(ThreadingHTTPServer):
-        daemon_threads = True
-        # The listen backlog must be large, because `sandberth doctor` checks all permissions concurrently.
-        request_queue_size = 128
-
-    with Server(("127.0.0.1", 0), Answers) as server:
-        Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
+def _api_reply(documents, request):
+    """Serve the documents by path, and allow everything in an access review."""
+    path = request.path.partition("?")[0]
+    pod_name = path.partition("/pods/")[2]
+    if request.method == "POST":
+        return Reply({"status": {"allowed": True}}, 201)
+    if path in documents:
+        return Reply(documents[path])
+    if pod_name:
+        return Reply({"kind": "Status", "reason": "NotFound", "details": {"name": pod_name, "kind": "pods"}}, 404)
+    return Reply({}, 404)
 
 
 def _printed(*arguments):

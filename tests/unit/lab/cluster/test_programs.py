@@ -3,9 +3,6 @@
 import hashlib
 import io
 import tarfile
-import threading
-from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -13,6 +10,7 @@ from sandberth.lab.cluster import building, packages, programs
 from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.packages import Package
 from sandberth.lab.cluster.progress import QuietProgress
+from tests.http_fake import Reply, http_fake
 
 FILE = "etcd-3.4.16-0.tar.bz2"
 
@@ -22,29 +20,24 @@ def channel(tmp_path, monkeypatch):
     """Serve a conda channel on loopback whose only package is etcd."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.delenv("SANDBERTH_BUILD", raising=False)
-    folder = tmp_path / "served" / "linux-64"
-    folder.mkdir(parents=True)
-    with tarfile.open(folder / FILE, "w:bz2") as archive:
+    package = io.BytesIO()
+    with tarfile.open(fileobj=package, mode="w:bz2") as archive:
         entry = tarfile.TarInfo("bin/etcd")
         entry.size = 7
         entry.mode = 0o755
         archive.addfile(entry, io.BytesIO(b"program"))
-    handler = partial(SimpleHTTPRequestHandler, directory=str(folder.parent))
-    monkeypatch.setattr(SimpleHTTPRequestHandler, "log_message", lambda *_: None)
-    server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    monkeypatch.setattr(packages, "CHANNEL", f"http://127.0.0.1:{server.server_port}")
+    digest = hashlib.sha256(package.getvalue()).hexdigest()
     monkeypatch.setattr(packages, "packages_fit", lambda: True)
-    digest = hashlib.sha256((folder / FILE).read_bytes()).hexdigest()
     monkeypatch.setattr(packages, "PACKAGES", {"etcd": Package(FILE, digest)})
-    yield folder
-    server.shutdown()
-    server.server_close()
+    with http_fake() as server:
+        server.answers[f"/linux-64/{FILE}"] = Reply(package.getvalue())
+        monkeypatch.setattr(packages, "CHANNEL", server.url)
+        yield server
 
 
 def test_local_cluster_binary_is_downloaded_once_and_then_cached(channel):
     first = programs.ensure_programs(["etcd"], QuietProgress())
-    (channel / FILE).unlink()
+    channel.answers.clear()
 
     assert programs.ensure_programs(["etcd"], QuietProgress()) == first
     assert first["etcd"].read_text() == "program"
@@ -61,7 +54,7 @@ def test_downloaded_conda_package_with_a_wrong_sha256_is_rejected_and_not_kept(c
 
 
 def test_failed_download_of_a_local_cluster_binary_suggests_a_proxy_or_building_from_source(channel):
-    (channel / FILE).unlink()
+    channel.answers.clear()
 
     with pytest.raises(ClusterError, match=rf"{FILE} cannot be downloaded .*HTTPS_PROXY.* SANDBERTH_BUILD=all"):
         programs.ensure_programs(["etcd"], QuietProgress())
