@@ -11,7 +11,8 @@ import re
 import statistics
 import sys
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -25,8 +26,9 @@ from sandberth.kube.names import SANDBOX_KIND
 from sandberth.lab.bench.processes import cpu_seconds
 from sandberth.lab.burst.namespaces import create_namespace
 from sandberth.lab.burst.tasks import for_each
+from sandberth.lab.cluster.display import display_for_stderr
+from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster
-from tests.bench.bare_cluster import bare_cluster
 
 NAMESPACE = "request-cost"
 SERVER = "kube-apiserver"
@@ -197,6 +199,18 @@ async def measure(cluster: LocalCluster, rounds: int, many: int) -> dict[str, li
     return found
 
 
+@contextmanager
+def bare_cluster(crds: Sequence[dict[str, Any]]) -> Iterator[LocalCluster]:
+    """Yield a new local cluster with these CRDs and no operator, and remove it afterwards. Raises ClusterError."""
+    cluster = LocalCluster.up("request-cost", nodes=1, audit=False, new=True, progress=display_for_stderr())
+    try:
+        run_kubectl(cluster, "create", "-f", "-", text=yaml.safe_dump_all(crds))
+        run_kubectl(cluster, "wait", "--for=condition=Established", "crd", *(crd["metadata"]["name"] for crd in crds))
+        yield cluster
+    finally:
+        cluster.down()
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--rounds", type=int, default=16)
@@ -208,7 +222,7 @@ def main() -> None:
         crd_of("tracked.sandberth.test", tracked=True),
     ]
     try:
-        with bare_cluster("request-cost", crds, nodes=1) as cluster:
+        with bare_cluster(crds) as cluster:
             found = asyncio.run(measure(cluster, options.rounds, options.requests))
     except SandberthError as error:
         sys.exit(f"request_cost: {error}")

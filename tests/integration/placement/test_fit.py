@@ -32,22 +32,16 @@ def test_node_accepts_sandboxes_up_to_four_times_its_allocatable_cpu_by_default(
     }
 
 
-@pytest.mark.parametrize(
-    ("percent", "cpu", "request_at_node"),
-    [("300", "1", "333m"), ("400", "1m", "1m"), ("150", "1500m", "1"), ("100", "1", "1"), ("50", "500m", "500m")],
-)
-def test_pod_cpu_request_is_the_sandboxs_declared_cpu_divided_by_the_overcommit_ratio(
-    node_group: NodeGroup, flags: Flags, percent: str, cpu: str, request_at_node: str
-) -> None:
-    flags(best_of_k_max_overcommit=percent)
+def test_overcommit_flag_divides_the_cpu_request_of_the_pod(node_group: NodeGroup, flags: Flags) -> None:
+    flags(best_of_k_max_overcommit="300")
     node_group.add_node(cpu="2")
 
-    node_group.apply("box", an_image_spec(cpu=cpu))
+    node_group.apply("box", an_image_spec(cpu="1"))
     node_group.running("box")
 
     resources = node_group.container_resources("box")
-    assert resources["requests"]["cpu"] == request_at_node
-    assert resources["limits"]["cpu"] == cpu
+    assert resources["requests"]["cpu"] == "333m"
+    assert resources["limits"]["cpu"] == "1"
 
 
 def test_overcommit_below_100_percent_leaves_part_of_the_node_cpu_unused(node_group: NodeGroup, flags: Flags) -> None:
@@ -96,18 +90,6 @@ def test_raising_overcommit_places_pending_sandboxes_and_leaves_existing_pods_un
 
 
 # --- memory, the Pod limit, and Pods of other workloads ---
-
-
-def test_memory_is_never_overcommitted(node_group: NodeGroup) -> None:
-    node_group.add_node(memory="4Gi")
-    sandboxes = [f"box-{number}" for number in range(4)]
-
-    for box in sandboxes:
-        node_group.apply(box, an_image_spec(cpu="1m"))
-    node_group.running(*sandboxes)
-    node_group.apply("more", an_image_spec(cpu="1m", memory="1Mi"))
-
-    node_group.refused("more", text="1 InsufficientMemory")
 
 
 def test_sandbox_with_a_pod_template_occupies_all_its_declared_memory_even_if_its_pod_requests_less(

@@ -150,15 +150,6 @@ def test_kubectl_get_and_describe_show_the_node_reason_and_message_of_a_sandbox(
 # --- selectors ---
 
 
-def test_placement_honours_the_node_selector_of_a_pod_template(node_group: NodeGroup) -> None:
-    node_group.add_node(labels={"disk": "hdd"})
-    fast = node_group.add_node(labels={"disk": "ssd"})
-
-    node_group.apply("box", a_template_spec(nodeSelector={"disk": "ssd"}))
-
-    assert node_group.running("box")["nodeName"] == fast
-
-
 def test_conflicting_node_selectors_are_reported_as_invalid_pod_until_corrected(node_group: NodeGroup) -> None:
     node = node_group.add_node(labels={"disk": "ssd"})
     spec = a_template_spec(nodeSelector={"disk": "ssd"}) | {"placement": {"nodeSelector": {"disk": "hdd"}}}

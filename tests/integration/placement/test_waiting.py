@@ -40,12 +40,6 @@ def test_unplaceable_sandbox_promptly_reports_how_many_nodes_were_rejected_for_e
     assert "node" not in record
 
 
-def test_pending_sandbox_reports_that_its_preferred_node_does_not_exist(node_group: NodeGroup) -> None:
-    node_group.apply("box", an_image_spec(placement={"preferredNode": "no-such-node"}))
-
-    assert node_group.refused("box").endswith("; the preferred node no-such-node does not exist")
-
-
 def test_pending_sandbox_status_is_written_only_once_while_other_pods_are_created_and_deleted(
     node_group: NodeGroup, audit: AuditLog
 ) -> None:

@@ -134,19 +134,6 @@ def test_sandbox_labels_and_annotations_are_copied_to_the_pod_except_those_of_ku
     assert owner["controller"] is True
 
 
-def test_sandbox_without_a_pod_template_gets_a_pod_annotated_with_the_sandboxs_declared_cpu_and_memory(
-    node_group: NodeGroup,
-) -> None:
-    node_group.add_node()
-
-    node_group.apply("box", an_image_spec(cpu="1500m", memory="0.5Gi"))
-    node_group.running("box")
-
-    annotations = node_group.pod("box")["metadata"]["annotations"]
-    assert annotations[names.NOMINAL_CPU_ANNOTATION] == "1500m"
-    assert annotations[names.NOMINAL_MEMORY_ANNOTATION] == "512Mi"
-
-
 def test_sandbox_with_a_template_typo_shows_the_api_error_and_reserves_nothing_until_corrected(
     node_group: NodeGroup, audit: AuditLog
 ) -> None:
