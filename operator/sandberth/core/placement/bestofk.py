@@ -10,7 +10,10 @@ simulator all use `choose`, and differ only in their `Request`. The rules of eac
               locality.py      Does a slightly fuller one have the image?
 """
 
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
 from itertools import islice
+from typing import NamedTuple
 
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.images import Presence
@@ -28,25 +31,36 @@ from sandberth.core.placement.tiers import BEST_TIER, drawbacks_of, tier_of
 MAX_NODES_SEARCHED = 100
 
 
+class _Rank(NamedTuple):
+    """Orders nodes before they are scored. The lowest rank wins, and only nodes of equal rank are compared by score."""
+
+    tier: int
+    spare_rank: int  # 0 for all needed nodes. Each spare node has its own, so they fill one after the other.
+
+
 def choose(request: Request) -> NodeChoice:
     """Return the best of K eligible nodes. Only the sampler's state changes, so the caller must `reserve` next."""
     # 1. Filter. This is lazy, so the size of the cluster does not matter.
     candidates = Candidates(request)
-    # 2. Sample K nodes of the best tier.
-    drawn = _sample(candidates, request)
+
+    # 2. Sample K nodes of the best rank.
+    sample = _sample(candidates, request)
+    sample = _with_newest_needed_node(sample, candidates, request)
+
     # 3. Score them.
-    scored = best_first(drawn, request)
-    if request.parameters.sampler is Sampler.DECK and request.offer is None and len(scored) > 1:
-        request.fleet.schedulable.remember(scored[1].node, len(scored))
+    scored = best_first(sample, request)
+    _remember_runner_up(scored, request)
     scored, by_image = prefer_image(scored, candidates, request)
-    return _record(scored, by_image, candidates, request)
+
+    return _build_choice(scored, by_image, candidates, request)
 
 
 def reserve(request: Request, attempt_id: str, node: Node) -> Presence:
     """4. Reserve, so that the next decision counts this Sandbox. Return whether the node had its images."""
     ledger = request.fleet.ledger
     requirements = request.requirements
-    requests = requirements.requests_at(node.overcommit_percent(request.parameters.overcommit_percent))
+    overcommit_percent = node.overcommit_percent(request.parameters.overcommit_percent)
+    requests = requirements.requests_at(overcommit_percent)
     ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests, requirements.namespace)
     if requirements.warm:
         ledger.set_warm(attempt_id, warm=True)
@@ -64,54 +78,97 @@ def expect_pod(request: Request, node: Node) -> Presence:
 def rank_all(request: Request) -> tuple[tuple[ScoredNode, ...], dict[Rejection, list[Node]]]:
     """Return all eligible nodes in the order in which `choose` prefers them, and the others by their rejection."""
     candidates = Candidates(request)
-    by_reason = dict[Rejection | None, list[Node]]()
+    eligible: list[Node] = []
+    rejected: dict[Rejection, list[Node]] = {}
     for node in request.fleet.nodes.values():
-        by_reason.setdefault(request.rejection(node), []).append(node)
-    scored = best_first(by_reason.get(None, ()), request)
+        why = request.rejection(node)
+        if why is None:
+            eligible.append(node)
+        else:
+            rejected.setdefault(why, []).append(node)
+    scored = best_first(eligible, request)
+    # The sort is stable, so nodes of equal rank stay in order of score.
     scored.sort(key=lambda each: _rank(each.node, candidates, request))
-    return tuple(scored), {why: nodes for why, nodes in by_reason.items() if why is not None}
-
-
-def _rank(node: Node, candidates: Candidates, request: Request) -> tuple[int, int]:
-    """Only nodes of equal rank are compared by score. Each spare node has its own, so they fill one after the other."""
-    return tier_of(node, request), candidates.needed.spare_rank(node)
+    return tuple(scored), rejected
 
 
 def _sample(candidates: Candidates, request: Request) -> list[Node]:
-    """Return the first K nodes of the best rank that is found."""
-    k = request.parameters.sample_size
-    by_rank = dict[tuple[int, int], list[Node]]()
+    """Return up to K nodes of the best rank that the search finds."""
+    nodes_by_rank: dict[_Rank, list[Node]] = defaultdict(list)
     for group in candidates.groups():
-        for node in islice(group, k and max(k, MAX_NODES_SEARCHED)):
-            rank = _rank(node, candidates, request)
-            tier, spare_rank = rank
-            by_rank.setdefault(rank, []).append(node)
-            if tier == BEST_TIER and (spare_rank or len(by_rank[rank]) == k):
-                break
-        if by_rank and min(by_rank)[0] == BEST_TIER:
+        for node, rank in _search(group, candidates, request):
+            nodes_by_rank[rank].append(node)
+        # The next group is worth searching only if it could have a better tier.
+        if any(rank.tier == BEST_TIER for rank in nodes_by_rank):
             break
-    best = min(by_rank, default=(BEST_TIER, 0))
-    drawn = by_rank.get(best, [])[:k]
-    newest = None if candidates.has_preferred else candidates.needed.newest_if_emptier(drawn, request.parameters)
-    if newest is not None and candidates.is_eligible(newest) and _rank(newest, candidates, request) == best:
-        drawn[-1] = newest
-    return drawn
+    if not nodes_by_rank:
+        return []
+    best_nodes = nodes_by_rank[min(nodes_by_rank)]
+    return best_nodes[: request.parameters.sample_size]
 
 
-def _record(
+def _search(group: Iterable[Node], candidates: Candidates, request: Request) -> Iterator[tuple[Node, _Rank]]:
+    """Yield a group's nodes with their ranks, until K of the best tier are found or the search reaches its limit."""
+    k = request.parameters.sample_size
+    limit = None if k is None else max(k, MAX_NODES_SEARCHED)
+    found = 0
+    for node in islice(group, limit):
+        rank = _rank(node, candidates, request)
+        yield node, rank
+        if rank.tier != BEST_TIER:
+            continue
+        if rank.spare_rank > 0:
+            return  # Spare nodes come in order, so no later one can beat this one.
+        found += 1
+        if found == k:
+            return
+
+
+def _rank(node: Node, candidates: Candidates, request: Request) -> _Rank:
+    return _Rank(tier_of(node, request), candidates.needed.spare_rank(node))
+
+
+def _with_newest_needed_node(sample: list[Node], candidates: Candidates, request: Request) -> list[Node]:
+    """Swap the newest needed node into the sample, if it is below the target load and no sampled node is."""
+    if candidates.preferred_is_eligible:
+        return sample
+    newest = candidates.needed.newest_if_emptier(sample, request.parameters)
+    if newest is None or not candidates.is_eligible(newest):
+        return sample
+    if _rank(newest, candidates, request) != _rank(sample[0], candidates, request):
+        return sample
+    return [*sample[:-1], newest]
+
+
+def _remember_runner_up(scored: list[ScoredNode], request: Request) -> None:
+    """The deck sampler starts the next sample with this node. Offered nodes are not drawn from the deck."""
+    uses_deck = request.parameters.sampler is Sampler.DECK and request.offer is None
+    if uses_deck and len(scored) > 1:
+        request.fleet.schedulable.remember(scored[1].node, sample_size=len(scored))
+
+
+def _build_choice(
     scored: list[ScoredNode], by_image: ImageChoice | None, candidates: Candidates, request: Request
 ) -> NodeChoice:
-    node = scored[0].node if scored else None
-    has_wish = request.requirements.preferred_node and not request.offer
+    prefers_a_node = bool(request.requirements.preferred_node) and request.offer is None
+    got_preferred = candidates.preferred_is_eligible if prefers_a_node else None
+    if not scored:
+        return NodeChoice(
+            chosen=None,
+            rejected=candidates.rejected(),
+            preferred=got_preferred,
+            preferred_rejection=candidates.preferred_rejection,
+        )
+    best = scored[0]
     return NodeChoice(
-        chosen=scored[0] if scored else None,
+        chosen=best,
         candidates=tuple(scored[:MAX_CANDIDATES]),
         compared=len(scored),
         rejected=candidates.rejected(),
-        fallback=node is not None and node.account.report_expired(request.now_s),
-        preferred=candidates.has_preferred if has_wish else None,
+        fallback=best.node.account.report_expired(request.now_s),
+        preferred=got_preferred,
         preferred_rejection=candidates.preferred_rejection,
-        drawbacks=() if node is None else drawbacks_of(node, request),
+        drawbacks=drawbacks_of(best.node, request),
         by_image=by_image,
-        spare=node is not None and not candidates.has_preferred and candidates.needed.is_spare(node),
+        spare=not candidates.preferred_is_eligible and candidates.needed.is_spare(best.node),
     )

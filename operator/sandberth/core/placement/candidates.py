@@ -1,11 +1,10 @@
 """Supplies the eligible nodes in the order in which they are drawn. Each is checked only when its turn comes."""
 
 from collections.abc import Iterable, Iterator
-from itertools import filterfalse
 
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.fleet import Node
-from sandberth.core.placement.request import Request
+from sandberth.core.placement.request import Offer, Request
 from sandberth.core.placement.sampling import Sampler
 from sandberth.core.placement.spare import needed_nodes
 
@@ -13,40 +12,63 @@ from sandberth.core.placement.spare import needed_nodes
 class Candidates:
     def __init__(self, request: Request) -> None:
         self._request = request
-        self._reasons: dict[Node, Rejection | None] = {}
+        self._checked: dict[Node, Rejection | None] = {}  # None for an eligible node.
         self.needed = needed_nodes(request.fleet, request.requirements, request.parameters, request.now_s)
-        name = None if request.offer else request.requirements.preferred_node
-        self.preferred = None if name is None else request.fleet.by_name(name)
-        self.preferred_rejection = None if self.preferred is None else request.rejection(self.preferred)
-        self.has_preferred = self.preferred is not None and self.preferred_rejection is None
+        self._preferred = _preferred_node(request)
+        self.preferred_rejection = None if self._preferred is None else request.rejection(self._preferred)
+        self.preferred_is_eligible = self._preferred is not None and self.preferred_rejection is None
 
     def groups(self) -> Iterator[Iterable[Node]]:
-        """Yield the needed nodes in random order, and then the spare ones, oldest first."""
-        request = self._request
-        needed = self.needed
-        parameters = self._request.parameters
-        if self.preferred is not None and self.has_preferred:
-            yield [self.preferred]
-        elif request.offer is not None:
-            names = request.offer.node_names
-            yield filter(self.is_eligible, filterfalse(needed.is_spare, request.in_random_order(names)))
-            yield filter(self.is_eligible, needed.spare_among(filter(None, map(request.fleet.by_name, names))))
+        """Yield groups of eligible nodes: the needed ones in random order, and then the spare ones, oldest first.
+
+        An eligible preferred node is the only candidate.
+        """
+        if self._preferred is not None and self.preferred_is_eligible:
+            yield [self._preferred]
+        elif self._request.offer is not None:
+            yield from self._groups_in_offer(self._request.offer)
         else:
-            if needed.has_spare:
-                yield filter(self.is_eligible, needed.in_random_order(request.rng))
-                yield filter(self.is_eligible, needed.spare_nodes())
-            # A reused fill order lacks the newest nodes, so only this draw can tell that none is eligible.
-            if None not in self._reasons.values():
-                sampler = Sampler.UNIFORM if parameters.sample_size is None else parameters.sampler
-                yield filter(self.is_eligible, request.fleet.schedulable.sample(sampler, request.rng))
+            yield from self._groups_in_fleet()
 
     def is_eligible(self, node: Node) -> bool:
-        return self._reasons.setdefault(node, self._request.rejection(node)) is None
+        why = self._request.rejection(node)
+        self._checked[node] = why
+        return why is None
 
     def rejected(self) -> dict[Rejection, int]:
-        if self._request.offer is not None or self.has_preferred:
+        """Count the unschedulable nodes, and those that were checked and rejected, by reason."""
+        if self._request.offer is not None or self.preferred_is_eligible:
             return {}
         counts = {why: count for why, count in self._request.fleet.unschedulable.items() if count}
-        for why in filter(None, self._reasons.values()):
-            counts[why] = counts.get(why, 0) + 1
+        for why in self._checked.values():
+            if why is not None:
+                counts[why] = counts.get(why, 0) + 1
         return counts
+
+    def _groups_in_offer(self, offer: Offer) -> Iterator[Iterable[Node]]:
+        shuffled = self._request.in_random_order(offer.node_names)
+        yield self._eligible(node for node in shuffled if not self.needed.is_spare(node))
+        offered = self._request.fleet.by_names(offer.node_names)
+        yield self._eligible(self.needed.spare_among(offered))
+
+    def _groups_in_fleet(self) -> Iterator[Iterable[Node]]:
+        request = self._request
+        if self.needed.has_spare:
+            yield self._eligible(self.needed.in_random_order(request.rng))
+            yield self._eligible(self.needed.spare_nodes())
+            if any(why is None for why in self._checked.values()):
+                return
+            # None was eligible. But a reused fill order lacks the newest nodes, so go on to draw from all of them.
+        compares_all = request.parameters.sample_size is None
+        sampler = Sampler.UNIFORM if compares_all else request.parameters.sampler
+        yield self._eligible(request.fleet.schedulable.sample(sampler, request.rng))
+
+    def _eligible(self, nodes: Iterable[Node]) -> Iterator[Node]:
+        return filter(self.is_eligible, nodes)
+
+
+def _preferred_node(request: Request) -> Node | None:
+    name = request.requirements.preferred_node
+    if name is None or request.offer is not None:
+        return None
+    return request.fleet.by_name(name)

@@ -20,8 +20,8 @@ class ImageChoice(NamedTuple):
 
     @property
     def reason(self) -> str:
-        """Return words that can follow the node's name. They omit the image's name, which the dashboard hides."""
-        return f"{'has' if self.presence is Presence.PRESENT else 'is pulling'} the image"
+        """Return a phrase that can follow the node's name. It omits the image's name, which the dashboard hides."""
+        return "has the image" if self.presence is Presence.PRESENT else "is pulling the image"
 
 
 class NodeChoice(NamedTuple):
@@ -33,6 +33,6 @@ class NodeChoice(NamedTuple):
     fallback: bool = False
     preferred: bool | None = None  # Whether the Sandbox got its preferred node, if it has one.
     preferred_rejection: Rejection | None = None
-    drawbacks: tuple[str, ...] = ()  # Why the chosen node is a bad bet, in words.
+    drawbacks: tuple[str, ...] = ()  # Messages that say why the chosen node is a bad bet.
     by_image: ImageChoice | None = None
     spare: bool = False

@@ -24,28 +24,36 @@ def rejection(
     if excluded and node.facts.uid in excluded:
         return Rejection.EXCLUDED
     constraints = requirements.constraints
-    why = constraints.rejection(node.facts) if node.restricted or constraints.selective else None
-    if why is not None:
-        return why
-    # The cap on starts comes last, because it passes by itself, and so is no reason to ask for another node.
+    if node.restricted or constraints.selective:
+        mismatch = constraints.rejection(node.facts)
+        if mismatch is not None:
+            return mismatch
+    # The cap on starts comes last, because it clears by itself, and so is no reason to ask for another node.
     return _lack_of_room(node, requirements, parameters, now_s) or _too_many_starting(node, parameters)
 
 
 def _lack_of_room(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> Rejection | None:
-    why = _full(node, requirements, parameters)
-    if not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=why is None):
-        return why
+    why_full = _why_full(node, requirements, parameters)
+    fits = why_full is None
+    if not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=fits):
+        return why_full
     # Warm Pods would serve the Sandbox or give way to it, so they are not what keeps it off.
-    if why is not None and node.account.warm:
-        others = (each for each in node.account.allocations.values() if not each.warm)
-        if _full(node.with_only(others), requirements, parameters) is None:
-            return Rejection.MEMORY_CEILING
-    return why or Rejection.MEMORY_CEILING
+    if fits or _fits_without_warm_pods(node, requirements, parameters):
+        return Rejection.MEMORY_CEILING
+    return why_full
 
 
-def _full(node: Node, requirements: Requirements, parameters: Parameters) -> Rejection | None:
-    settings = node.settings
-    if settings.max_sandboxes is not None and node.account.sandboxes + node.account.warm >= settings.max_sandboxes:
+def _fits_without_warm_pods(node: Node, requirements: Requirements, parameters: Parameters) -> bool:
+    """Return whether a full node would have room if its warm Pods were gone."""
+    if not node.account.warm:
+        return False
+    staying = (each for each in node.account.allocations.values() if not each.warm)
+    return _why_full(node.with_only(staying), requirements, parameters) is None
+
+
+def _why_full(node: Node, requirements: Requirements, parameters: Parameters) -> Rejection | None:
+    max_sandboxes = node.settings.max_sandboxes
+    if max_sandboxes is not None and node.account.sandboxes + node.account.warm >= max_sandboxes:
         return Rejection.MAX_SANDBOXES
     return shortage(node, requirements, node.overcommit_percent(parameters.overcommit_percent))
 
@@ -63,7 +71,9 @@ def own_rules_may_apply(nodes: Collection[Node], requirements: Requirements, par
         return True
     if not parameters.has_memory_ceiling:
         return False
-    return requirements.requests.memory_burst_bytes > 0 or any(overcommits_memory(node, requirements) for node in nodes)
+    if requirements.requests.memory_burst_bytes > 0:
+        return True
+    return any(overcommits_memory(node, requirements) for node in nodes)
 
 
 def admits(node: Node, requirements: Requirements) -> bool:
@@ -82,12 +92,14 @@ def can_ever_fit(node: Node, requirements: Requirements, excluded: frozenset[str
 
 def admits_claim(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
     """Return whether a Sandbox may take a warm Pod on a node, whose limits may have been lowered since the Pod came."""
+    if not admits(node, requirements):
+        return False
     account = node.account
-    most = node.settings.max_sandboxes
-    cpu = account.held_cpu - account.score.warm_cpu + requirements.nominal.cpu_millicores
-    return (
-        admits(node, requirements)
-        and (most is None or account.sandboxes < most)
-        and cpu * 100 <= node.overcommit_percent(parameters.overcommit_percent) * account.allocatable.cpu_millicores
-        and not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False)
-    )
+    max_sandboxes = node.settings.max_sandboxes
+    if max_sandboxes is not None and account.sandboxes >= max_sandboxes:
+        return False
+    active_cpu = account.held_cpu - account.score.warm_cpu + requirements.nominal.cpu_millicores
+    overcommit_percent = node.overcommit_percent(parameters.overcommit_percent)
+    if active_cpu * 100 > overcommit_percent * account.allocatable.cpu_millicores:
+        return False
+    return not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False)

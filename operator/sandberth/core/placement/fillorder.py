@@ -5,7 +5,7 @@ first and another out of CPU. So each node's room is expressed as the share of t
 """
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 from operator import truediv
 from typing import Generic, NamedTuple, TypeVar
@@ -13,9 +13,9 @@ from typing import Generic, NamedTuple, TypeVar
 N = TypeVar("N")
 
 # Building an order takes time in proportion to its nodes, so a large cluster uses each one for longer.
-_NODES_FOR_EACH_REUSE = 16
-_SECONDS_FOR_EACH_NODE = 0.001
-_ROUNDING = 1e-9
+_NODES_PER_REUSE = 16
+_REUSE_SECONDS_PER_NODE = 0.001
+_ROUNDING_TOLERANCE = 1e-9
 
 
 class Load(NamedTuple):
@@ -45,26 +45,28 @@ class FillOrder(Generic[N]):
         self, nodes: Sequence[N], rooms: Iterable[Load], load: Load, unit: Load, *, fleet_size: int, now_s: float
     ) -> None:
         self.nodes = nodes
-        self._positions = dict(zip(nodes, range(len(nodes)), strict=True))
+        self._positions = {node: position for position, node in enumerate(nodes)}
         self._load = load
         self._unit = [max(amount, 1) for amount in unit]
         # At index n, how many units the first n nodes hold. The list grows only as far as it is needed.
         self._room_sums = [0.0]
-        self._later_sums = accumulate(min(map(truediv, room, self._unit)) for room in rooms)
-        self._reuses = fleet_size // _NODES_FOR_EACH_REUSE
-        self._expires_s = now_s + fleet_size * _SECONDS_FOR_EACH_NODE
+        # A node holds as many units as its scarcest resource allows.
+        self._later_sums = accumulate(min(self._in_units(room)) for room in rooms)
+        self._reuses_left = fleet_size // _NODES_PER_REUSE
+        self._expires_s = now_s + fleet_size * _REUSE_SECONDS_PER_NODE
 
     def is_outdated(self, now_s: float) -> bool:
-        return self._reuses <= 0 or now_s >= self._expires_s
+        return self._reuses_left <= 0 or now_s >= self._expires_s
 
     def count_placement(self, size: Load) -> None:
         """Add a Sandbox to the load, so that a burst gets more nodes while the order is reused."""
         self._load = self._load.plus(size)
-        self._reuses -= 1
+        self._reuses_left -= 1
 
     def needed(self, size: Load, count: int) -> int:
         """Return how many nodes, from the first, the load needs with `count` more Sandboxes of this size."""
-        units = max(map(truediv, self._load.plus(size, count), self._unit)) - _ROUNDING
+        load = self._load.plus(size, count)
+        units = max(self._in_units(load)) - _ROUNDING_TOLERANCE
         sums = self._room_sums
         while sums[-1] < units and len(sums) <= len(self.nodes):
             sums.append(next(self._later_sums))
@@ -73,3 +75,7 @@ class FillOrder(Generic[N]):
     def position(self, node: N) -> int:
         """Return a node's index in `nodes`, or -1 if it is not in the order."""
         return self._positions.get(node, -1)
+
+    def _in_units(self, load: Load) -> Iterator[float]:
+        """Divide each of a load's four amounts by that of the unit."""
+        return map(truediv, load, self._unit)

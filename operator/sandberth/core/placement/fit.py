@@ -45,7 +45,8 @@ class Requirements:
     def cpu_request_at(self, overcommit_percent: int) -> int:
         if not self.divides_cpu:
             return self.requests.cpu_millicores
-        return max(self.least_cpu, divided_cpu(self.nominal.cpu_millicores, overcommit_percent)) + self.overhead_cpu
+        divided = divided_cpu(self.nominal.cpu_millicores, overcommit_percent)
+        return max(self.least_cpu, divided) + self.overhead_cpu
 
     def requests_at(self, overcommit_percent: int) -> Requests:
         if not self.divides_cpu:
@@ -87,10 +88,8 @@ def shortage(node: Node, requirements: Requirements, overcommit_percent: int) ->
 def _rarer_shortage(node: Node, requests: Requests) -> Rejection | None:
     account = node.account
     allocatable = node.facts.allocatable
-    if (
-        requests.ephemeral_storage_bytes
-        and account.requested.ephemeral_storage + requests.ephemeral_storage_bytes > allocatable.ephemeral_storage_bytes
-    ):
+    storage = requests.ephemeral_storage_bytes
+    if storage and account.requested.ephemeral_storage + storage > allocatable.ephemeral_storage_bytes:
         return Rejection.EPHEMERAL_STORAGE
     for name, amount in requests.extended:
         if amount and account.requested.extended[name] + amount > allocatable.extended.get(name, 0):

@@ -4,7 +4,7 @@ Nodes are sampled from `schedulable`. Those that are not ready, cordoned, disabl
 """
 
 from collections import Counter
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from math import inf
 
@@ -69,12 +69,16 @@ class Fleet:
     def by_name(self, name: str) -> Node | None:
         return self._by_name.get(name)
 
+    def by_names(self, names: Iterable[str]) -> Iterator[Node]:
+        """Yield the nodes with these names, and skip unknown names."""
+        for name in names:
+            if (node := self._by_name.get(name)) is not None:
+                yield node
+
     def unlisted(self, requests: Requests) -> list[str]:
         """Return the extended resources of a request that no node lists. A DRA driver or a new node may have them."""
         wanted = [name for name, amount in requests.extended if amount and "/" in name]
-        return [
-            name for name in wanted if all(name not in node.facts.allocatable.extended for node in self.nodes.values())
-        ]
+        return [name for name in wanted if not self._any_node_lists(name)]
 
     def observe_node(self, facts: NodeFacts) -> bool:
         """Add or update a Node; return whether the change matters for placement."""
@@ -82,8 +86,10 @@ class Fleet:
         if node is None:
             if (previous := self._by_name.get(facts.name)) is not None:
                 self.forget_node(previous.facts.uid)
-            node = Node(facts, self.ledger.node_appeared(facts.uid, facts.name), Health(facts.uid))
-            self.nodes[facts.uid] = self._by_name[facts.name] = node
+            account = self.ledger.node_appeared(facts.uid, facts.name)
+            node = Node(facts, account, Health(facts.uid))
+            self.nodes[facts.uid] = node
+            self._by_name[facts.name] = node
         elif node.facts == facts:
             return False
         else:
@@ -121,6 +127,9 @@ class Fleet:
             return False
         self.reports_count_until_s = max(self.reports_count_until_s, now_s + report.expires_after_seconds)
         return True
+
+    def _any_node_lists(self, resource: str) -> bool:
+        return any(resource in node.facts.allocatable.extended for node in self.nodes.values())
 
     def _classify(self, node: Node) -> None:
         self._unclassify(node)

@@ -22,8 +22,8 @@ from sandberth.core.placement.parameters import Parameters
 
 KEEP_AFTER_SECONDS = 20.0
 FIRST_PATIENCE_SECONDS = 30.0
-# At most 1 + (number of nodes // NODES_FOR_EACH_KEPT) nodes may be reserved for waiting Sandboxes at a time.
-NODES_FOR_EACH_KEPT = 20
+# At most 1 + (number of nodes // NODES_PER_KEPT_NODE) nodes may be reserved for waiting Sandboxes at a time.
+NODES_PER_KEPT_NODE = 20
 
 
 class Waiter(NamedTuple):
@@ -41,7 +41,7 @@ class Waiter(NamedTuple):
 
 @dataclass(slots=True)
 class _Keeping:
-    """Holds the node that is kept for one Sandbox, and the nodes on which it has waited in vain."""
+    """Holds the node that is kept for one Sandbox, and the nodes that were released because nothing ended there."""
 
     node_uid: str | None = None
     # The keys of the Pod allocations that were on the node when it was reserved for the waiting Sandbox, and are still
@@ -81,12 +81,14 @@ class KeptRoom:
             node = self._fleet.nodes.get(node_uid)
             if node is None or not _can_ever_fit(node, by_uid[uid], parameters):
                 keeping.node_uid = None
-            elif (left := keeping.awaited.intersection(node.account.allocations)) != keeping.awaited:
-                keeping.awaited = left
+                continue
+            remaining = keeping.awaited.intersection(node.account.allocations)
+            if remaining != keeping.awaited:  # A Pod has ended.
+                keeping.awaited = remaining
                 keeping.release_at_s = now_s + keeping.patience_seconds
             elif now_s >= keeping.release_at_s:
                 keeping.node_uid = None
-                keeping.stalled[node_uid] = left
+                keeping.stalled[node_uid] = remaining
                 keeping.patience_seconds *= 2
 
     def keep_from(
@@ -101,12 +103,12 @@ class KeptRoom:
                 break
             if _fits(node, waiter, parameters, now_s):
                 return True
-            if (
-                now_s - waiter.since_s >= KEEP_AFTER_SECONDS
-                and self._may_keep(waiter, node)
-                and _can_ever_fit(node, waiter, parameters)
-                and not _fits(_with_waiter(node, waiter, parameters), asker, parameters, now_s)
-            ):
+            if now_s - waiter.since_s < KEEP_AFTER_SECONDS:
+                continue
+            if not self._may_keep(waiter, node) or not _can_ever_fit(node, waiter, parameters):
+                continue
+            node_with_waiter = _with_waiter(node, waiter, parameters)
+            if not _fits(node_with_waiter, asker, parameters, now_s):
                 self._keep(waiter, node, now_s)
                 return True
         return False
@@ -116,9 +118,12 @@ class KeptRoom:
         uid = node.facts.uid
         if keeping.node_uid is not None:
             return keeping.node_uid == uid
-        if uid in keeping.stalled and keeping.stalled[uid] <= node.account.allocations.keys():
-            return False
-        return len({uid, *self.nodes().values()}) <= 1 + len(self._fleet.nodes) // NODES_FOR_EACH_KEPT
+        stalled_pods = keeping.stalled.get(uid)
+        if stalled_pods is not None and stalled_pods <= node.account.allocations.keys():
+            return False  # None of them has ended yet.
+        kept_nodes = {uid, *self.nodes().values()}
+        max_kept_nodes = 1 + len(self._fleet.nodes) // NODES_PER_KEPT_NODE
+        return len(kept_nodes) <= max_kept_nodes
 
     def _keep(self, waiter: Waiter, node: Node, now_s: float) -> None:
         keeping = self._by_uid.setdefault(waiter.uid, _Keeping())

@@ -11,6 +11,7 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.images import Images, Presence
 from sandberth.core.placement.candidates import Candidates
 from sandberth.core.placement.choice import ImageChoice
+from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.request import Request
 from sandberth.core.placement.score import ScoredNode, best_first, score_without
 from sandberth.core.placement.tiers import tier_of
@@ -25,7 +26,7 @@ MAX_SHARE_OF_A_NODE = 1 / 8
 SMALL_IMAGE_BYTES = 50 * 10**6
 # The larger an image, the more extra load is accepted on a node that has it. The increase stops at this image size.
 LARGE_IMAGE_BYTES = 800 * 10**6
-_ROUNDING = 1.001  # Widens the margin, so that a rounding error cannot reject a node that is exactly at it.
+_TOLERANCE = 1.001  # Widens the margin, so that a rounding error cannot reject a node that is exactly at it.
 
 
 class Search(NamedTuple):
@@ -41,32 +42,46 @@ def prefer_image(
     scored: list[ScoredNode], candidates: Candidates, request: Request
 ) -> tuple[list[ScoredNode], ImageChoice | None]:
     """Put the best of K nodes that have or pull the image first, unless it has much more load than the best so far."""
-    parameters = request.parameters
-    images = request.fleet.images
-    now_s = request.now_s
-    is_spare = candidates.needed.is_spare
     # Without accounting a placement adds no load, so one node with the image would get every Sandbox.
-    is_on = parameters.image_locality and parameters.mode is not AccountingMode.METRICS
-    if not is_on or not scored or candidates.has_preferred or is_spare(scored[0].node):
+    if not request.parameters.image_locality or request.parameters.mode is AccountingMode.METRICS:
         return scored, None
-    first = scored[0]
-    for search in searches(images, request.requirements.images, first.node.facts.name, now_s):
-        tier = tier_of(first.node, request)
-        suitable = (
-            node
-            for node in request.in_random_order(images.possible_nodes(search.image))
-            if images.presence_of_all(node.facts.name, search.images, now_s) >= search.presence
-            and not is_spare(node)
-            and request.rejection(node) is None
-            and tier_of(node, request) <= tier
-        )
-        second = best_first(islice(suitable, parameters.sample_size), request)
-        margin = _ROUNDING * search.extra_sandboxes, _ROUNDING * MAX_SHARE_OF_A_NODE
-        if second and score_without(second[0], *margin, request) < first.score:
-            presence = images.presence(second[0].node.facts.name, search.image, now_s)
-            both = {each.node: each for each in (*second, *scored)}
-            return list(both.values()), ImageChoice(search.image, presence, first)
+    if not scored or candidates.preferred_is_eligible:
+        return scored, None
+    best = scored[0]
+    if candidates.needed.is_spare(best.node):
+        return scored, None
+
+    index = request.fleet.images
+    for search in searches(index, request.requirements.images, best.node.facts.name, request.now_s):
+        found = _find_nodes(search, tier_of(best.node, request), candidates, request)
+        with_image = best_first(islice(found, request.parameters.sample_size), request)
+        if not with_image:
+            continue
+        challenger = with_image[0]
+        if _discounted_score(challenger, search, request) < best.score:
+            presence = index.presence(challenger.node.facts.name, search.image, request.now_s)
+            compared = list(dict.fromkeys(with_image + scored))  # A node may be in both samples.
+            return compared, ImageChoice(search.image, presence, passed_over=best)
     return scored, None
+
+
+def _find_nodes(search: Search, max_tier: int, candidates: Candidates, request: Request) -> Iterator[Node]:
+    """Yield the eligible, needed nodes that match a search, in random order."""
+    index = request.fleet.images
+    for node in request.in_random_order(index.possible_nodes(search.image)):
+        if index.presence_of_all(node.facts.name, search.images, request.now_s) < search.presence:
+            continue
+        if candidates.needed.is_spare(node):
+            continue
+        if request.rejection(node) is None and tier_of(node, request) <= max_tier:
+            yield node
+
+
+def _discounted_score(scored: ScoredNode, search: Search, request: Request) -> float:
+    """Return a node's score without the extra load that the image is worth."""
+    sandboxes = _TOLERANCE * search.extra_sandboxes
+    max_share = _TOLERANCE * MAX_SHARE_OF_A_NODE
+    return score_without(scored, request, sandboxes=sandboxes, max_share=max_share)
 
 
 def searches(index: Images, images: tuple[str, ...], node_name: str, now_s: float) -> Iterator[Search]:
@@ -76,35 +91,44 @@ def searches(index: Images, images: tuple[str, ...], node_name: str, now_s: floa
         for image in images
         if index.presence(node_name, image, now_s) is not Presence.PRESENT and index.possible_nodes(image)
     ]
-    image = max(lacking, key=lambda each: _size_bytes(index, each), default=None)
-    if image is None or (size_bytes := _size_bytes(index, image)) <= SMALL_IMAGE_BYTES:
+    if not lacking:
         return
+    image = max(lacking, key=lambda each: _size_bytes(index, each))
+    size_bytes = _size_bytes(index, image)
+    if size_bytes <= SMALL_IMAGE_BYTES:
+        return
+    size_is_known = index.size_bytes(image) is not None
     is_pulling = index.presence(node_name, image, now_s) is Presence.PULLING
     # Keep the chosen node if it is already pulling the image and the image's size is unknown. Otherwise a burst of
     # Sandboxes would pile onto the few nodes that have the image, only to avoid a pull that may be very short.
-    if is_pulling and index.size_bytes(image) is None:
+    if is_pulling and not size_is_known:
         return
+
+    extra_if_present = SANDBOXES_IF_PRESENT * _weight(size_bytes)
     if len(images) > 1:
-        yield Search(image, images, Presence.PRESENT, SANDBOXES_IF_PRESENT * _weight(size_bytes))
+        yield Search(image, images, Presence.PRESENT, extra_if_present)
+
     # Another node is better only if it avoids the pull of `image` without causing a larger pull. So it must also have
     # those of the Pod's images that are at least as large as `image` and are already on the chosen node.
-    needed = tuple(each for each in images if each == image or (each not in lacking and _is_larger(index, each, image)))
-    yield Search(image, needed, Presence.PRESENT, SANDBOXES_IF_PRESENT * _weight(size_bytes))
+    present = [each for each in images if each not in lacking and index.possible_nodes(each)]
+    larger = [each for each in present if _size_bytes(index, each) >= size_bytes]
+    needed = (image, *larger)
+    yield Search(image, needed, Presence.PRESENT, extra_if_present)
+
     if not is_pulling:
-        weight = 1.0 if index.size_bytes(image) is None else _weight(size_bytes)
+        weight = _weight(size_bytes) if size_is_known else 1.0
         yield Search(image, needed, Presence.PULLING, SANDBOXES_IF_PULLING * weight)
-
-
-def _is_larger(index: Images, image: str, other: str) -> bool:
-    return bool(index.possible_nodes(image)) and _size_bytes(index, image) >= _size_bytes(index, other)
 
 
 def _size_bytes(index: Images, image: str) -> float:
     """Return an image's size. An image of unknown size gets the size that justifies as much extra load as a pull."""
     size_bytes = index.size_bytes(image)
+    if size_bytes is not None:
+        return size_bytes
     share = SANDBOXES_IF_PULLING / SANDBOXES_IF_PRESENT
-    return SMALL_IMAGE_BYTES + share * (LARGE_IMAGE_BYTES - SMALL_IMAGE_BYTES) if size_bytes is None else size_bytes
+    return SMALL_IMAGE_BYTES + share * (LARGE_IMAGE_BYTES - SMALL_IMAGE_BYTES)
 
 
 def _weight(size_bytes: float) -> float:
+    """Return 0 for a small image, rising to 1 for a large one."""
     return min(1.0, (size_bytes - SMALL_IMAGE_BYTES) / (LARGE_IMAGE_BYTES - SMALL_IMAGE_BYTES))

@@ -58,7 +58,7 @@ class Plan:
         self._priority_of = priority_of
         self._fleet = fleet
         self._now_s = now_s
-        self._order: list[str] = []
+        self._order: list[str] = []  # The UIDs of all nodes, sorted by `_rank` on first use.
         # Copies of nodes, by UID, as they will be after the planned preemptions and placements.
         self._planned: dict[str, Node] = {}
         # Copies of each node without its preemptible warm Pods, by node UID and then by the preemptor's priority.
@@ -66,12 +66,15 @@ class Plan:
 
     def add(self, demand: Demand) -> bool:
         """Plan room for waiting Sandboxes or Pods, in free capacity first. Return whether any of them gets a node."""
-        uids = self._order = self._order or sorted(self._fleet.nodes, key=self._rank)
+        if not self._order:
+            self._order = sorted(self._fleet.nodes, key=self._rank)
         if demand.on_every_node:
-            return sum(self._assign(uid, demand, may_evict=True) for uid in uids) > 0
+            # This is a list, because `any` must not stop at the first node.
+            assigned = [self._assign(uid, demand, may_evict=True) for uid in self._order]
+            return any(assigned)
         left = demand.count
         for may_evict in (False, True):
-            for uid in uids:
+            for uid in self._order:
                 while left and self._assign(uid, demand, may_evict=may_evict):
                     left -= 1
         return left < demand.count
@@ -79,30 +82,46 @@ class Plan:
     def _rank(self, uid: str) -> tuple[int, float]:
         """Sort nodes whose warm Pods are being deleted anyway first, and then the least loaded nodes."""
         account = self._fleet.nodes[uid].account
-        leaving = account.warm and sum(each.pod_uid in self._leaving for each in account.allocations.values())
-        return -leaving, (account.held_cpu - account.score.warm_cpu) / max(1, account.allocatable.cpu_millicores)
+        leaving_pods = 0
+        if account.warm:
+            leaving_pods = sum(1 for each in account.allocations.values() if each.pod_uid in self._leaving)
+        active_cpu = account.held_cpu - account.score.warm_cpu
+        load = active_cpu / max(1, account.allocatable.cpu_millicores)
+        return -leaving_pods, load
 
     def _assign(self, uid: str, demand: Demand, *, may_evict: bool) -> bool:
+        """Plan one of a demand's Sandboxes or Pods onto a node, and return whether it fits there."""
         node = self._planned.get(uid) or self._fleet.nodes[uid]
-        if not self._fits(node, demand):
-            if not (may_evict and node.account.warm and self._fits(self._without_warm(node, demand), demand)):
-                return False
+        if self._fits(node, demand):
+            if uid not in self._planned:
+                node = node.with_only(node.account.allocations.values())  # The real account must not change.
+        elif may_evict and self._eviction_helps(node, demand):
             node = self._evict(node, demand)
-        elif uid not in self._planned:
-            node = node.with_only(node.account.allocations.values())
-        requests = demand.requirements.requests_at(node.overcommit_percent(self._parameters.overcommit_percent))
-        key = f"demand {len(self.victims)} {len(node.account.allocations)}"
-        attempt_id = None if demand.by_scheduler else key
-        node.account.add(Allocation(key, attempt_id, node.facts.name, demand.requirements.nominal, requests, False))
+        else:
+            return False
+        node.account.add(self._new_allocation(node, demand))
         self._planned[uid] = node
         self._cleared.pop(uid, None)
         self.kept.add(uid)
         return True
 
+    def _new_allocation(self, node: Node, demand: Demand) -> Allocation:
+        overcommit_percent = node.overcommit_percent(self._parameters.overcommit_percent)
+        requests = demand.requirements.requests_at(overcommit_percent)
+        key = f"demand {len(self.victims)} {len(node.account.allocations)}"  # It only has to be unique on this node.
+        attempt_id = None if demand.by_scheduler else key
+        return Allocation(key, attempt_id, node.facts.name, demand.requirements.nominal, requests, starting=False)
+
+    def _eviction_helps(self, node: Node, demand: Demand) -> bool:
+        if not node.account.warm:
+            return False
+        return self._fits(self._without_warm(node, demand), demand)
+
     def _evict(self, node: Node, demand: Demand) -> Node:
         """Return the node with as many warm Pods put back as still leave room, as kube-scheduler's preemption does."""
         result = self._without_warm(node, demand)
         warm = (each for each in node.account.allocations.values() if self._gives_way(each, demand))
+        # The last ones are the likeliest victims: those that are leaving anyway, and before them those still starting.
         for allocation in sorted(warm, key=lambda each: (each.pod_uid in self._leaving, each.starting)):
             result.account.add(allocation)
             if not self._fits(result, demand):
@@ -122,9 +141,9 @@ class Plan:
         return allocation.warm and uid is not None and self._priority_of(uid) <= demand.priority
 
     def _fits(self, node: Node, demand: Demand) -> bool:
-        if not demand.by_scheduler:
-            return rejection(node, demand.requirements, demand.excluded, self._parameters, self._now_s) is None
-        return fits_by_requests(node, demand.requirements)
+        if demand.by_scheduler:
+            return fits_by_requests(node, demand.requirements)
+        return rejection(node, demand.requirements, demand.excluded, self._parameters, self._now_s) is None
 
 
 def fits_by_requests(node: Node, requirements: Requirements) -> bool:

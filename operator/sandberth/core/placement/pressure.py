@@ -19,8 +19,8 @@ def overcommits_memory(node: Node, added: Requirements | None = None) -> bool:
     requested = account.requested.memory
     burst = account.burst_memory
     if added is not None:
-        requested = requested + added.requests.memory_bytes
-        burst = burst + added.requests.memory_burst_bytes
+        requested += added.requests.memory_bytes
+        burst += added.requests.memory_burst_bytes
     return burst > 0 and requested + burst > account.allocatable.memory_bytes
 
 
@@ -31,7 +31,8 @@ def exceeds_ceiling(
 
     The limits of a warm Pod are already counted, so a Sandbox that claims one adds no Pod.
     """
-    if not overcommits_memory(node, requirements if adds_pod else None) or not parameters.has_memory_ceiling:
+    added = requirements if adds_pod else None
+    if not overcommits_memory(node, added) or not parameters.has_memory_ceiling:
         return False
     account = node.account
     # The first Sandbox may cross the ceiling. Otherwise one that reserves most of a node could never start.
@@ -40,11 +41,13 @@ def exceeds_ceiling(
 
 
 def lacks_unused_memory(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
-    is_on = parameters.mode is not AccountingMode.METRICS
-    return is_on and memory_with(node, requirements, now_s) > node.account.allocatable.memory_bytes
+    if parameters.mode is AccountingMode.METRICS:
+        return False
+    return memory_with(node, requirements, now_s) > node.account.allocatable.memory_bytes
 
 
 def memory_with(node: Node, added: Requirements, now_s: float) -> int:
+    """Return a node's expected memory use with one more Sandbox on it."""
     burst = added.requests.memory_burst_bytes
     return expected_memory(node.account, now_s, added.nominal.memory_bytes, burst, added.namespace)
 
@@ -57,5 +60,7 @@ def busy_cpu(node: Node, parameters: Parameters, now_s: float) -> float:
     if parameters.mode is AccountingMode.METRICS:
         return 0.0
     account = node.account
-    used = expected_cpu(account, now_s, account.measurement.cpu_share if parameters.projected_usage else 0.0)
-    return used if used * 100 >= BUSY_CPU_PERCENT * account.allocatable.cpu_millicores else 0.0
+    share = account.measurement.cpu_share if parameters.projected_usage else 0.0
+    used = expected_cpu(account, now_s, share)
+    is_busy = used * 100 >= BUSY_CPU_PERCENT * account.allocatable.cpu_millicores
+    return used if is_busy else 0.0

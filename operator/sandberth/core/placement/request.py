@@ -12,6 +12,7 @@ from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import shuffled
 
+# Once this many of its chosen nodes were kept for others, a Sandbox stops looking and waits too.
 _MAX_KEPT_NODES = 16
 
 
@@ -20,6 +21,10 @@ class Offer(NamedTuple):
 
     node_names: Collection[str]
     is_usable: Callable[[Node], bool]
+
+    def allows(self, node: Node) -> bool:
+        has_cpu = node.facts.allocatable.cpu_millicores > 0
+        return node.facts.name in self.node_names and has_cpu and self.is_usable(node)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,18 +35,20 @@ class Request:
     rng: Random
     now_s: float
     excluded: frozenset[str] = frozenset()  # The UIDs of the nodes that have failed this Sandbox.
-    # The UIDs of those that it was chosen for, but has to leave to one ahead of it. After many, it waits too.
+    # The UIDs of the nodes that were chosen for this Sandbox, but are kept for one that is ahead of it in the queue.
     kept: frozenset[str] = frozenset()
     offer: Offer | None = None
 
     def rejection(self, node: Node) -> Rejection | None:
         """Return why a node cannot take the Sandbox, or None if it is eligible."""
         if self.offer is not None:
-            is_offered = node.facts.name in self.offer.node_names and node.facts.allocatable.cpu_millicores > 0
-            return None if is_offered and self.offer.is_usable(node) else Rejection.EXCLUDED
+            return None if self.offer.allows(node) else Rejection.EXCLUDED
         why = rejection(node, self.requirements, self.excluded, self.parameters, self.now_s)
-        is_kept = node.facts.uid in self.kept or len(self.kept) >= _MAX_KEPT_NODES
-        return Rejection.KEPT if why is None and is_kept else why
+        if why is not None:
+            return why
+        if node.facts.uid in self.kept or len(self.kept) >= _MAX_KEPT_NODES:
+            return Rejection.KEPT
+        return None
 
     def in_random_order(self, node_names: Iterable[str]) -> Iterator[Node]:
-        return filter(None, map(self.fleet.by_name, shuffled(node_names, self.rng)))
+        return self.fleet.by_names(shuffled(node_names, self.rng))

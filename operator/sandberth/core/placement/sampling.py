@@ -47,6 +47,7 @@ def shuffled(names: Iterable[str], rng: Random) -> Iterator[str]:
 
 def shuffled_range(count: int, rng: Random) -> Iterator[int]:
     """Yield the numbers below `count` in uniformly random order, each in constant time."""
+    # This is a Fisher-Yates shuffle of a list that is never built. Index i holds i, unless `moved` says otherwise.
     moved: dict[int, int] = {}
     for last in reversed(range(count)):
         drawn = int(rng.random() * (last + 1))
@@ -122,22 +123,25 @@ class NodeSet(Generic[N]):
         if remembered is not None and remembered.node_set is self:
             yielded.add(remembered)
             yield remembered
-        # Entries of `_cards` from index `undealt` on are skipped, because this call has already yielded their nodes.
-        undealt = len(self._cards)
+        # The first `drawable` cards can be drawn. The rest are set aside, because this call has yielded their nodes.
+        drawable = len(self._cards)
         while len(yielded) < len(self._nodes):
-            if undealt == 0:
+            if drawable == 0:
                 self._cards = self._new_deck(rng)
-                undealt = len(self._cards)
-            # Drawing a random entry from the remaining ones has the same effect as shuffling the list beforehand.
-            here = int(rng.random() * undealt)
-            undealt -= 1
+                drawable = len(self._cards)
+            # Drawing a random card has the same effect as shuffling the deck beforehand.
             cards = self._cards
-            node = cards[here]
-            cards[here] = cards[undealt]
+            index = int(rng.random() * drawable)
+            node = cards[index]
+            # The last drawable card takes its place, which leaves a gap just before the cards that are set aside.
+            drawable -= 1
+            gap = drawable
+            cards[index] = cards[gap]
             if node in yielded:
-                cards[undealt] = node
+                cards[gap] = node  # Set the card aside for a later call.
                 continue
-            cards[undealt] = cards[-1]
+            # The card is used up, so the last card of the deck fills the gap.
+            cards[gap] = cards[-1]
             cards.pop()
             if node.node_set is self:
                 yielded.add(node)
@@ -150,10 +154,12 @@ class NodeSet(Generic[N]):
         times the CPU of the smallest, small nodes still get one card, which is more than their share.
         """
         sizes = [node.facts.allocatable.cpu_millicores for node in self._nodes]
-        unit = max(min(sizes), max(sizes) / MAX_CARDS_PER_NODE)
+        cpu_per_card = max(min(sizes), max(sizes) / MAX_CARDS_PER_NODE)
         cards: list[N] = []
         for node, size in zip(self._nodes, sizes, strict=True):
-            whole, part = divmod(size, unit)
-            count = int(whole) + (part > 0 and rng.random() * unit < part)
+            whole_cards, remainder = divmod(size, cpu_per_card)
+            count = int(whole_cards)
+            if remainder > 0 and rng.random() * cpu_per_card < remainder:
+                count += 1
             cards.extend([node] * max(1, count))
         return cards

@@ -52,10 +52,11 @@ def score(node: Node, request: Request) -> ScoredNode:
     # Warm Pods count as load only when another warm Pod is placed, so that a pool spreads out.
     accounted = account.scored_cpu(parameters.mode, now_s, with_warm=requirements.warm)
     used = expected_cpu(account, now_s, _cpu_share(node, request))
-    cpu = _cpu_term(node, requirements.scored_cpu + accounted, used, parameters)
-    memory = _memory_term(node, request)
+    cpu_term = _cpu_term(node, requirements.scored_cpu + accounted, used, parameters)
+    memory_term = _memory_term(node, request)
+    total = hypot(cpu_term, memory_term)
     age_seconds = account.report_age_seconds(now_s)
-    return ScoredNode(node, hypot(cpu, memory), accounted, account.in_progress, age_seconds, cpu, memory)
+    return ScoredNode(node, total, accounted, account.in_progress, age_seconds, cpu_term, memory_term)
 
 
 def best_first(nodes: Iterable[Node], request: Request) -> list[ScoredNode]:
@@ -63,15 +64,21 @@ def best_first(nodes: Iterable[Node], request: Request) -> list[ScoredNode]:
     return sorted((score(node, request) for node in nodes), key=attrgetter("score"))
 
 
-def score_without(scored: ScoredNode, sandboxes: float, most_share: float, request: Request) -> float:
-    """Return the score with some Sandboxes of this size taken off the node, but at most that share of its capacity."""
+def score_without(scored: ScoredNode, request: Request, *, sandboxes: float, max_share: float) -> float:
+    """Return the score with some Sandboxes of this size taken off the node, but at most `max_share` of its capacity."""
     node = scored.node
-    parameters = request.parameters
-    capacity = node.facts.allocatable.cpu_millicores * node.overcommit_percent(parameters.overcommit_percent) / 100
-    cpu = min(sandboxes * request.requirements.scored_cpu, most_share * capacity)
-    memory = sandboxes * request.requirements.nominal.memory_bytes / max(1, node.facts.allocatable.memory_bytes)
-    cpu_term = scored.cpu_term - _cpu_term(node, cpu, cpu * _cpu_share(node, request), parameters)
-    return hypot(max(0.0, cpu_term), max(0.0, scored.memory_term - min(memory, most_share)))
+    allocatable = node.facts.allocatable
+    requirements = request.requirements
+
+    cpu_capacity = allocatable.cpu_millicores * node.overcommit_percent(request.parameters.overcommit_percent) / 100
+    removed_cpu = min(sandboxes * requirements.scored_cpu, max_share * cpu_capacity)
+    removed_usage = removed_cpu * _cpu_share(node, request)
+    cpu_term = scored.cpu_term - _cpu_term(node, removed_cpu, removed_usage, request.parameters)
+
+    removed_memory_share = sandboxes * requirements.nominal.memory_bytes / max(1, allocatable.memory_bytes)
+    memory_term = scored.memory_term - min(removed_memory_share, max_share)
+
+    return hypot(max(0.0, cpu_term), max(0.0, memory_term))
 
 
 def _memory_term(node: Node, request: Request) -> float:
@@ -79,18 +86,29 @@ def _memory_term(node: Node, request: Request) -> float:
         return 0.0
     account = node.account
     requirements = request.requirements
-    reserved = account.held_memory - (0 if requirements.warm else account.score.warm_memory)
-    load = max(reserved + requirements.nominal.memory_bytes, memory_with(node, requirements, request.now_s))
-    return load / max(1, account.allocatable.memory_bytes)
+    reserved = account.held_memory + requirements.nominal.memory_bytes
+    if not requirements.warm:
+        reserved -= account.score.warm_memory
+    used = memory_with(node, requirements, request.now_s)
+    return max(reserved, used) / max(1, account.allocatable.memory_bytes)
 
 
 def _cpu_term(node: Node, accounted: float, used: float, parameters: Parameters) -> float:
-    percent = node.overcommit_percent(parameters.overcommit_percent)
-    cpu = node.facts.allocatable.cpu_millicores
-    return cpu_score(0, accounted, used, cpu, alpha_percent=parameters.alpha_percent, overcommit_percent=percent)
+    """`accounted` includes the CPU that is asked for."""
+    return cpu_score(
+        asked_cpu=0,
+        accounted_cpu=accounted,
+        used_cpu=used,
+        allocatable_cpu=node.facts.allocatable.cpu_millicores,
+        alpha_percent=parameters.alpha_percent,
+        overcommit_percent=node.overcommit_percent(parameters.overcommit_percent),
+    )
 
 
 def _cpu_share(node: Node, request: Request) -> float:
-    """Until it is learned, assume that Sandboxes use all of their CPU, unless there is no usage to project."""
+    """Return the share of their CPU that Sandboxes are projected to use."""
+    if not request.parameters.projected_usage:
+        return 0.0
+    # Until the share is learned, assume that they use all of it, unless there is no usage to project.
     is_measured = request.now_s <= node.account.measurement.counts_until_s
-    return request.fleet.ledger.usage.cpu.value(float(is_measured)) if request.parameters.projected_usage else 0.0
+    return request.fleet.ledger.usage.cpu.value(default=1.0 if is_measured else 0.0)

@@ -8,7 +8,6 @@ with it. So they only take room from their own node, and a spare node's Pods do 
 """
 
 from collections.abc import Hashable, Iterable, Iterator
-from operator import lt
 from random import Random
 from typing import NamedTuple
 
@@ -19,7 +18,7 @@ from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import shuffled_range
 
-_MAX_ORDERS = 32
+_MAX_CACHED_ORDERS = 32
 _NO_ROOM = Load(0, 0, 0, 0)
 
 
@@ -58,22 +57,24 @@ class NeededNodes(NamedTuple):
         A growing load needs one empty node after the other. Chance alone would draw each too rarely, so the oldest
         nodes would fill up completely.
         """
-        if (
-            not drawn
-            or not self.needed
-            or not self.has_spare
-            or any(_is_below_target(node, parameters) for node in drawn)
-        ):
+        if not drawn or not self.needed or not self.has_spare:
             return None
-        newest = next(self._schedulable([self.needed - 1]), None)
-        return newest if newest is not None and _is_below_target(newest, parameters) else None
+        if any(_is_below_target(node, parameters) for node in drawn):
+            return None
+        newest = self.order.nodes[self.needed - 1]
+        if _is_schedulable(newest) and _is_below_target(newest, parameters):
+            return newest
+        return None
 
     def _schedulable(self, positions: Iterable[int]) -> Iterator[Node]:
-        """Skip the nodes that were deleted or closed since the fill order was built."""
-        return (node for node in map(self.order.nodes.__getitem__, positions) if node.node_set is not None)
+        for position in positions:
+            node = self.order.nodes[position]
+            if _is_schedulable(node):
+                yield node
 
 
-NO_TARGET = NeededNodes(FillOrder((), (), _NO_ROOM, _NO_ROOM, fleet_size=0, now_s=0.0), 0)
+_EMPTY_ORDER: FillOrder[Node] = FillOrder(nodes=(), rooms=(), load=_NO_ROOM, unit=_NO_ROOM, fleet_size=0, now_s=0.0)
+NO_TARGET = NeededNodes(_EMPTY_ORDER, needed=0)
 
 
 def needed_nodes(
@@ -82,25 +83,34 @@ def needed_nodes(
     """Return which nodes are spare if `count` more such Sandboxes come. Without a target load, none is."""
     if not parameters.target_load_percent:
         return NO_TARGET
-    key = _key(requirements, parameters)
+    key = _cache_key(requirements, parameters)
     size = _size(requirements, parameters)
-    order = fleet.fill_orders.pop(key, None)
+    order = fleet.fill_orders.pop(key, None)  # Putting it back marks it as the most recently used.
     if order is None or order.is_outdated(now_s):
-        order = _sort_nodes(fleet, requirements, size, parameters, now_s)
+        order = _build_fill_order(fleet, requirements, size, parameters, now_s)
     fleet.fill_orders[key] = order
-    if len(fleet.fill_orders) > _MAX_ORDERS:
-        del fleet.fill_orders[next(iter(fleet.fill_orders))]
+    if len(fleet.fill_orders) > _MAX_CACHED_ORDERS:
+        least_recently_used = next(iter(fleet.fill_orders))
+        del fleet.fill_orders[least_recently_used]
     return NeededNodes(order, order.needed(size, count))
 
 
 def count_towards_target(fleet: Fleet, requirements: Requirements, parameters: Parameters) -> None:
-    if parameters.target_load_percent and (order := fleet.fill_orders.get(_key(requirements, parameters))):
+    if not parameters.target_load_percent:
+        return
+    order = fleet.fill_orders.get(_cache_key(requirements, parameters))
+    if order is not None:
         order.count_placement(_size(requirements, parameters))
 
 
-def _key(requirements: Requirements, parameters: Parameters) -> Hashable:
-    percents = parameters.target_load_percent, parameters.overcommit_percent
-    return requirements.constraints, _devices(requirements), percents
+def _is_schedulable(node: Node) -> bool:
+    """A node may have been deleted or closed since the fill order was built."""
+    return node.node_set is not None
+
+
+def _cache_key(requirements: Requirements, parameters: Parameters) -> Hashable:
+    devices = _devices(requirements)
+    return requirements.constraints, devices, parameters.target_load_percent, parameters.overcommit_percent
 
 
 def _devices(requirements: Requirements) -> tuple[str, ...]:
@@ -113,17 +123,10 @@ def _size(requirements: Requirements, parameters: Parameters) -> Load:
     return Load(nominal.cpu_millicores, requests.cpu_millicores, max(nominal.memory_bytes, requests.memory_bytes), 1)
 
 
-def _sort_nodes(
+def _build_fill_order(
     fleet: Fleet, requirements: Requirements, size: Load, parameters: Parameters, now_s: float
 ) -> FillOrder[Node]:
-    is_selective = requirements.constraints.selective
-    nodes = [
-        node
-        for node in fleet.nodes.values()
-        if (admits(node, requirements) if is_selective or node.restricted else node.unschedulable_reason is None)
-    ]
-    for name in _devices(requirements):
-        nodes = [node for node in nodes if node.facts.allocatable.extended.get(name)]
+    nodes = _usable_nodes(fleet, requirements)
 
     def place_in_line(node: Node) -> tuple[bool, bool, str, str]:
         is_avoided = node.restricted and bool(requirements.constraints.avoided_taints(node.facts))
@@ -141,10 +144,28 @@ def _sort_nodes(
     return FillOrder(nodes, rooms, load, load.plus(size), fleet_size=len(fleet.nodes), now_s=now_s)
 
 
+def _usable_nodes(fleet: Fleet, requirements: Requirements) -> list[Node]:
+    """Return the nodes that a Sandbox could use if they had room."""
+    nodes = [node for node in fleet.nodes.values() if node.unschedulable_reason is None]
+    if requirements.constraints.selective:
+        nodes = [node for node in nodes if admits(node, requirements)]
+    else:
+        # Only a restricted node can reject such a Sandbox, and checking the others would take time.
+        nodes = [node for node in nodes if not node.restricted or admits(node, requirements)]
+    for name in _devices(requirements):
+        nodes = [node for node in nodes if node.facts.allocatable.extended.get(name)]
+    return nodes
+
+
 def _is_below_target(node: Node, parameters: Parameters) -> bool:
     room = _room(node, parameters)
     placed = node.account.placed
-    return all(map(lt, (placed.nominal_cpu, placed.requested_cpu, placed.memory, placed.pods), room))
+    return (
+        placed.nominal_cpu < room.nominal_cpu
+        and placed.requested_cpu < room.requested_cpu
+        and placed.memory < room.memory
+        and placed.pods < room.pods
+    )
 
 
 def _room(node: Node, parameters: Parameters) -> Load:
@@ -153,13 +174,16 @@ def _room(node: Node, parameters: Parameters) -> Load:
     allocatable = node.facts.allocatable
     others = node.account.others
     pods = target * allocatable.pods - others.pods
-    most_sandboxes = node.settings.max_sandboxes
+    if node.settings.max_sandboxes is not None:
+        pods = min(pods, target * node.settings.max_sandboxes)
     overcommit = node.overcommit_percent(parameters.overcommit_percent) / 100
     room = Load(
         target * overcommit * allocatable.cpu_millicores - others.nominal_cpu,
         target * allocatable.cpu_millicores - others.requested_cpu,
         target * allocatable.memory_bytes - others.memory,
-        pods if most_sandboxes is None else min(pods, target * most_sandboxes),
+        pods,
     )
     # A failing node keeps its place in line, so that it still gets its tries.
-    return _NO_ROOM if node.health.is_failing or min(room) <= 0 else room
+    if node.health.is_failing or min(room) <= 0:
+        return _NO_ROOM
+    return room
