@@ -6,8 +6,8 @@ SandberthError
 ├── Unreachable        the API server did not answer (kube/api/errors.py)
 ├── SandboxError       an operation on a Sandbox failed (client/errors.py, with its subclasses)
 ├── ExecError          a command in a Sandbox could not be run (client/errors.py)
-├── ClusterError       an operation on a local or kind cluster failed (cluster/errors.py)
-└── BenchError         a benchmark cannot run as asked (bench/errors.py)
+├── ClusterError       an operation on a local or kind cluster failed (lab/cluster/errors.py)
+└── BenchError         a benchmark cannot run as asked (lab/bench/errors.py)
 
 Errors that only pass between modules are defined beside the code that raises them.
 `QuantityError` (core/quantity.py) is a ValueError and none of these.
@@ -25,8 +25,11 @@ class SandberthError(Exception):
 
     def __reduce_ex__(self, protocol: SupportsIndex, /) -> tuple[Any, ...]:
         """Copy the error's fields. Python would call the constructor with `args`, which most subclasses reject."""
-        os_fields = {name: field.__get__(self) for name, field in _OS_FIELDS.items() if isinstance(self, OSError)}
-        return _new_error, (type(self), os_fields), {"args": self.args, **vars(self)}
+        os_fields: dict[str, Any] = {}
+        if isinstance(self, OSError):
+            os_fields = {name: field.__get__(self) for name, field in _OS_FIELDS.items()}
+        state = {"args": self.args, **vars(self)}
+        return _new_error, (type(self), os_fields), state
 
 
 def _new_error(kind: type[SandberthError], os_fields: dict[str, Any]) -> BaseException:

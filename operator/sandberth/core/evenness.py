@@ -12,7 +12,8 @@ def coefficient_of_variation(values: Sequence[float]) -> float:
     mean = math.fsum(values) / len(values)
     if not mean:
         return 0.0
-    return math.sqrt(math.fsum((value - mean) ** 2 for value in values) / len(values)) / mean
+    variance = math.fsum((value - mean) ** 2 for value in values) / len(values)
+    return math.sqrt(variance) / mean
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +32,7 @@ class Evenness:
 def evenness(counts: Sequence[int], fractions: Sequence[float]) -> Evenness:
     mean = math.fsum(fractions) / len(fractions) if fractions else 0.0
     return Evenness(
-        coefficient_of_variation(counts),
-        coefficient_of_variation(fractions),
-        max(fractions) / mean if mean else 1.0,
+        cv_count=coefficient_of_variation(counts),
+        cv_allocated=coefficient_of_variation(fractions),
+        max_over_mean=max(fractions) / mean if mean else 1.0,
     )

@@ -29,12 +29,12 @@ class QuantityError(ValueError):
 
 def cpu_millicores(value: str | float) -> int:
     """Return thousandths of a core, rounded up. Raises QuantityError."""
-    return _scaled(value if isinstance(value, str) else _text(value), 3)
+    return _scaled(_text(value), 3)
 
 
 def whole_bytes(value: str | float) -> int:
     """Return bytes, rounded up. Raises QuantityError."""
-    return _scaled(value if isinstance(value, str) else _text(value), 0)
+    return _scaled(_text(value), 0)
 
 
 def size_quantity(text: str) -> str:
@@ -46,7 +46,11 @@ def size_quantity(text: str) -> str:
     if size is None:
         return text.strip()
     number, unit, rest = size.groups()
-    return number + (unit if not unit or unit + rest in {"M", "G", "T"} else f"{unit.upper()}i")
+    if not unit:
+        return number
+    is_decimal = unit + rest in {"M", "G", "T"}
+    suffix = unit if is_decimal else f"{unit.upper()}i"
+    return number + suffix
 
 
 def count(value: str | float) -> int:
@@ -78,20 +82,26 @@ def bytes_text(amount: int, *, in_unit_of: int | None = None) -> str:
 
     The unit is the largest that fits into the amount. Pass the same `in_unit_of` for amounts that are to be compared.
     """
-    bits = (amount if in_unit_of is None else in_unit_of).bit_length()
-    index = min(max(0, bits - 1) // 10, len(_BINARY_SUFFIXES) - 1)
+    reference = amount if in_unit_of is None else in_unit_of
+    highest_bit = max(0, reference.bit_length() - 1)
+    index = min(highest_bit // 10, len(_BINARY_SUFFIXES) - 1)  # Each suffix stands for ten more bits.
     unit = 1024**index
     hundredths = (amount * 100 + unit // 2) // unit
-    return _decimal(hundredths or int(amount > 0), 2) + _BINARY_SUFFIXES[index]
+    if hundredths == 0 and amount > 0:
+        hundredths = 1
+    return _decimal(hundredths, 2) + _BINARY_SUFFIXES[index]
 
 
 def _decimal(scaled: int, places: int) -> str:
     """Write `scaled / 10**places` exactly, without trailing zeros."""
     whole, fraction = divmod(abs(scaled), 10**places)
-    return f"{'-' * (scaled < 0)}{whole}.{fraction:0{places}}".rstrip("0").rstrip(".")
+    sign = "-" if scaled < 0 else ""
+    return f"{sign}{whole}.{fraction:0{places}}".rstrip("0").rstrip(".")
 
 
-def _text(value: float) -> str:
+def _text(value: str | float) -> str:
+    if isinstance(value, str):
+        return value
     if isinstance(value, bool):
         raise QuantityError(str(value), "is a boolean, not a quantity")
     try:
@@ -124,8 +134,12 @@ def _scaled(text: str, power: int) -> int:
     else:
         raise QuantityError(text, f"has the unknown suffix {suffix!r}; known are n u m k M G T P E, Ki to Ei")
     factor: int = 10 ** abs(power)
-    scaled = number * factor if power >= 0 else -(-number // factor)
+    scaled = number * factor if power >= 0 else _divided_rounding_up(number, factor)
     return -scaled if match["sign"] == "-" else scaled
+
+
+def _divided_rounding_up(number: int, divisor: int) -> int:
+    return (number + divisor - 1) // divisor
 
 
 def _canonical(amount: int, base: int, suffixes: tuple[str, ...]) -> str:

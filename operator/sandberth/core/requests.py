@@ -61,11 +61,12 @@ def effective_requests(pod: PodShape) -> Requests:
     cpu = sums.pop("cpu", 0)
     memory = sums.pop("memory", 0)
     ephemeral_storage = sums.pop("ephemeral-storage", 0)
+    extended = [(name, amount) for name, amount in sums.items() if amount]
     return Requests(
         cpu_millicores=cpu,
         memory_bytes=memory,
         ephemeral_storage_bytes=ephemeral_storage,
-        extended=tuple(sorted((name, amount) for name, amount in sums.items() if amount)) if sums else (),
+        extended=tuple(sorted(extended)),
         host_ports=_host_ports(pod),
         memory_burst_bytes=_memory_burst(pod, memory),
     )
@@ -76,7 +77,7 @@ def _pod_sums(pod: PodShape) -> _Sums:
     for container in pod.containers:
         _add(sums, _container_sums(container, pod.resize_is_infeasible))
     if pod.init_containers:
-        _raise_to_init(sums, pod)
+        _add_init_containers(sums, pod)
     if pod.requests or pod.limits:
         _apply_pod_level(sums, pod)
     if pod.overhead:
@@ -86,17 +87,22 @@ def _pod_sums(pod: PodShape) -> _Sums:
 
 def _memory_burst(pod: PodShape, requested_bytes: int) -> int:
     """Return how much more memory the Pod would need if each of its memory limits were a request."""
-    if "memory" not in pod.limits and not any(map(_may_burst, (*pod.containers, *pod.init_containers))):
+    all_containers = (*pod.containers, *pod.init_containers)
+    if "memory" not in pod.limits and not any(_may_burst(container) for container in all_containers):
         return 0
 
     def at_limit(container: Container) -> Container:
+        """Without requests, a container's limits count."""
         return replace(container, requests={}) if _may_burst(container) else container
 
-    containers = [*map(at_limit, pod.containers)]
-    init_containers = [*map(at_limit, pod.init_containers)]
-    own = {"memory": pod.limits["memory"]} if "memory" in pod.limits else {}
-    most = _pod_sums(PodShape(containers, init_containers, requests=own, overhead=pod.overhead)).get("memory", 0)
-    return max(0, most - requested_bytes)
+    pod_at_limits = PodShape(
+        containers=[at_limit(container) for container in pod.containers],
+        init_containers=[at_limit(container) for container in pod.init_containers],
+        requests={"memory": pod.limits["memory"]} if "memory" in pod.limits else {},
+        overhead=pod.overhead,
+    )
+    limit_bytes = _pod_sums(pod_at_limits).get("memory", 0)
+    return max(0, limit_bytes - requested_bytes)
 
 
 def _may_burst(container: Container) -> bool:
@@ -122,7 +128,7 @@ def _with_resize(wanted: _Sums, holder: Container | PodShape, resize_is_infeasib
     return held
 
 
-def _raise_to_init(sums: _Sums, pod: PodShape) -> None:
+def _add_init_containers(sums: _Sums, pod: PodShape) -> None:
     """Add the sidecars to `sums`, then raise them to what the start of the pod needs at its peak."""
     sidecars: _Sums = {}
     peak: _Sums = {}
@@ -157,13 +163,16 @@ def _apply_pod_level(sums: _Sums, pod: PodShape) -> None:
 
 
 def _host_ports(pod: PodShape) -> tuple[tuple[str, str, int], ...]:
-    ports = [
-        (port.host_ip or ANY_ADDRESS, port.protocol, port.host_port or port.container_port)
-        for container in (*pod.containers, *(init for init in pod.init_containers if init.is_sidecar))
-        for port in container.ports
-        if port.host_port or (pod.host_network and port.container_port)
-    ]
-    return tuple(sorted(set(ports))) if ports else ()
+    sidecars = [container for container in pod.init_containers if container.is_sidecar]
+    host_ports: set[tuple[str, str, int]] = set()
+    for container in (*pod.containers, *sidecars):
+        for port in container.ports:
+            number = port.host_port
+            if not number and pod.host_network:
+                number = port.container_port
+            if number:
+                host_ports.add((port.host_ip or ANY_ADDRESS, port.protocol, number))
+    return tuple(sorted(host_ports))
 
 
 def _parsed(amounts: Amounts) -> _Sums:

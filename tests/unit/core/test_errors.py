@@ -45,7 +45,10 @@ class BuiltInFirstError(PermissionError, SandberthError):
 
 
 def family(kind: type) -> set[type]:
-    return {kind}.union(*map(family, kind.__subclasses__()))
+    members = {kind}
+    for subclass in kind.__subclasses__():
+        members |= family(subclass)
+    return members
 
 
 def all_error_classes() -> list[type]:
@@ -57,13 +60,14 @@ def all_error_classes() -> list[type]:
     return sorted(own, key=str)
 
 
+def example_for(parameter: inspect.Parameter) -> object:
+    return next(value for word, value in EXAMPLES.items() if word in str(parameter.annotation))
+
+
 def an_error(kind: type) -> SandberthError:
     parameters = list(inspect.signature(kind.__init__).parameters.values())[1:]
-    values = {
-        each.name: next(value for word, value in EXAMPLES.items() if word in str(each.annotation))
-        for each in parameters
-        if each.kind not in {each.VAR_POSITIONAL, each.VAR_KEYWORD}
-    }
+    named = [each for each in parameters if each.kind not in {each.VAR_POSITIONAL, each.VAR_KEYWORD}]
+    values = {each.name: example_for(each) for each in named}
     error = kind(**values) if values else kind("text")
     error.add_note("a note")
     return error

@@ -19,7 +19,7 @@ from sandberth.core.nodes.report import Freshness, Report
 from sandberth.core.resources import ANY_ADDRESS, ZERO, Requests, Resources
 
 MAX_TOMBSTONES = 4096
-LISTINGS_THAT_MAKE_A_ZOMBIE = 3
+ZOMBIE_AFTER_REPORTS = 3
 NOTHING_ALLOCATABLE = Allocatable()
 # The score counts a sandbox with at least this much CPU, as kube-scheduler does, so that each makes its node fuller.
 MIN_SCORED_CPU = 100
@@ -157,7 +157,7 @@ class ScoreSums:
 
     warm_cpu: int = 0
     warm_memory: int = 0
-    # What small sandboxes lack to `MIN_SCORED_CPU`, and the warm Pods' part of that.
+    # The CPU that brings small sandboxes up to `MIN_SCORED_CPU`, and the warm Pods' part of that.
     padding_cpu: int = 0
     warm_padding_cpu: int = 0
 
@@ -223,7 +223,7 @@ class LastReport:
     # The size of each sandbox in the node's last complete report, by attempt ID.
     listed: Mapping[str, Resources] = field(default_factory=dict)
     # For each sandbox whose Pod is unknown or gone, how many of the node's reports in a row have listed it.
-    listed_alone: dict[str, int] = field(default_factory=dict)
+    reports_without_pod: dict[str, int] = field(default_factory=dict)
     retired_histories: set[str] = field(default_factory=set)
 
     def take(self, report: Report, now_s: float) -> None:
@@ -290,7 +290,8 @@ class Account:
 
     def accounted(self, mode: AccountingMode, now_s: float) -> Resources:
         """Return the CPU and memory that an accounting mode counts. Without a usable report, all modes agree."""
-        if mode is AccountingMode.RECONCILED or (report := self.report) is None or self.report_expired(now_s):
+        report = self.report
+        if mode is AccountingMode.RECONCILED or report is None or self.report_expired(now_s):
             return self.reconciled
         sums = self.optimistic
         memory = corrected_sum(mode, report.allocated.memory_bytes, sums.in_progress_memory, sums.delta_memory)
@@ -298,9 +299,9 @@ class Account:
 
     def accounted_cpu(self, mode: AccountingMode, now_s: float) -> int:
         last = self.last_report
-        sums = self.optimistic
         if mode is AccountingMode.RECONCILED or last.report is None or now_s > last.counts_until_s:
             return self.held_cpu + self.reported_only_cpu
+        sums = self.optimistic
         return corrected_sum(mode, last.report.allocated.cpu_millicores, sums.in_progress_cpu, sums.delta_cpu)
 
     def scored_cpu(self, mode: AccountingMode, now_s: float, *, with_warm: bool) -> int:
@@ -323,15 +324,14 @@ class Account:
 
     @property
     def zombies(self) -> int:
-        """Return the number of sandboxes that the node still reports long after their Pods ended.
+        """Return the number of sandboxes that the node still reports long after their Pods ended."""
+        return sum(1 for attempt_id in self.reported_only if self._is_zombie(attempt_id))
 
-        A Pod that ended before this process started has no tombstone, so repeated reports without a Pod count too.
-        """
-        return sum(
-            attempt_id in self.tombstones
-            or self.last_report.listed_alone.get(attempt_id, 0) >= LISTINGS_THAT_MAKE_A_ZOMBIE
-            for attempt_id in self.reported_only
-        )
+    def _is_zombie(self, attempt_id: str) -> bool:
+        if attempt_id in self.tombstones:
+            return True
+        # A Pod that ended before this process started has no tombstone, so repeated reports without a Pod count too.
+        return self.last_report.reports_without_pod.get(attempt_id, 0) >= ZOMBIE_AFTER_REPORTS
 
     def unconfirmed(self) -> int:
         """Return how many Pods of Sandboxes and pools the node's last report does not list yet."""
@@ -339,7 +339,8 @@ class Account:
 
     def unconfirmed_size(self) -> Resources:
         """Return the CPU and memory of the Pods of Sandboxes and pools that the last report does not list yet."""
-        cpu = memory = 0
+        cpu = 0
+        memory = 0
         for allocation in self._unconfirmed():
             cpu += allocation.nominal.cpu_millicores
             memory += allocation.nominal.memory_bytes
@@ -347,13 +348,11 @@ class Account:
 
     def _unconfirmed(self) -> Iterator[Allocation]:
         listed = self.report.sandboxes if self.report is not None else {}
-        return (
-            allocation
-            for allocation in self.allocations.values()
-            if allocation.attempt_id is not None
-            and not allocation.create_is_unanswered
-            and allocation.attempt_id not in listed
-        )
+        for allocation in self.allocations.values():
+            if allocation.attempt_id is None or allocation.create_is_unanswered:
+                continue
+            if allocation.attempt_id not in listed:
+                yield allocation
 
     def add(self, allocation: Allocation) -> None:
         """Add an allocation; its key must be new."""
@@ -403,7 +402,8 @@ class Account:
     def take_report(self, report: Report, now_s: float) -> None:
         """Replace the node's last report, and reset the count of creates and deletes since that report."""
         self.last_report.take(report, now_s)
-        self.optimistic.delta_cpu = self.optimistic.delta_memory = 0
+        self.optimistic.delta_cpu = 0
+        self.optimistic.delta_memory = 0
         self.last_report.score = replace(self.score)
 
     def rebuilt_optimistic_sums(self) -> OptimisticSums:
@@ -413,10 +413,11 @@ class Account:
         if report is None:
             return sums
         if report.complete:
-            counted = sum((each.nominal for each in self.allocations.values() if each.counts_optimistically), ZERO)
-            delta = counted - sum(report.sandboxes.values(), ZERO)
+            sizes = [each.nominal for each in self.allocations.values() if each.counts_optimistically]
+            delta = sum(sizes, ZERO) - sum(report.sandboxes.values(), ZERO)
         else:
-            delta = self.held - Resources(sums.in_progress_cpu, sums.in_progress_memory) - report.allocated
+            in_progress = Resources(sums.in_progress_cpu, sums.in_progress_memory)
+            delta = self.held - in_progress - report.allocated
         return replace(sums, delta_cpu=delta.cpu_millicores, delta_memory=delta.memory_bytes)
 
     def finish_create(self, allocation: Allocation) -> None:
@@ -465,19 +466,23 @@ class Account:
         self.held_cpu += sign * allocation.nominal.cpu_millicores
         self.held_memory += sign * allocation.nominal.memory_bytes
         self.requested.count(allocation.requests, sign)
-        is_placed = allocation.attempt_id is not None or allocation.by_extender
-        (self.placed if is_placed else self.others).count(allocation, sign)
-        if allocation.attempt_id is not None:
-            self.score.count(allocation, sign)
-            self.burst_memory += sign * allocation.requests.memory_burst_bytes
-            self.sandbox_memory += sign * allocation.estimated_memory
-            if allocation.warm:
-                self.warm += sign
-            else:
-                self.sandboxes += sign
-                self.starting += sign if allocation.starting else 0
-            if allocation.create_is_unanswered:
-                self._count_in_progress(allocation, sign)
+        if allocation.attempt_id is not None or allocation.by_extender:
+            self.placed.count(allocation, sign)
+        else:
+            self.others.count(allocation, sign)
+        if allocation.attempt_id is None:
+            return
+        self.score.count(allocation, sign)
+        self.burst_memory += sign * allocation.requests.memory_burst_bytes
+        self.sandbox_memory += sign * allocation.estimated_memory
+        if allocation.warm:
+            self.warm += sign
+        else:
+            self.sandboxes += sign
+            if allocation.starting:
+                self.starting += sign
+        if allocation.create_is_unanswered:
+            self._count_in_progress(allocation, sign)
 
     def _count_in_progress(self, allocation: Allocation, sign: int) -> None:
         self.in_progress += sign

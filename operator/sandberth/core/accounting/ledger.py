@@ -30,7 +30,7 @@ from dataclasses import dataclass, replace
 from math import inf
 
 from sandberth.core.accounting.account import (
-    LISTINGS_THAT_MAKE_A_ZOMBIE,
+    ZOMBIE_AFTER_REPORTS,
     Account,
     Allocation,
     AllocationState,
@@ -41,7 +41,7 @@ from sandberth.core.errors import LedgerError
 from sandberth.core.nodes.report import Report
 from sandberth.core.resources import Requests, Resources
 
-ABSENCES_THAT_END_A_TOMBSTONE = 2
+TOMBSTONE_EXPIRES_AFTER_REPORTS = 2
 PLACEHOLDER_KEY_PREFIX = "reservation of "
 
 
@@ -90,7 +90,8 @@ class Ledger:
             return account
         if (previous := self._node_uids.get(node_name)) is not None:
             self.node_vanished(previous)
-        account = self._accounts[node_uid] = Account(node_uid, node_name)
+        account = Account(node_uid, node_name)
+        self._accounts[node_uid] = account
         self._node_uids[node_name] = node_uid
         for allocation in self._without_node.pop(node_name, {}).values():
             account.add(allocation)
@@ -122,7 +123,8 @@ class Ledger:
             raise LedgerError(f"attempt {attempt_id} holds capacity on {existing.node_name} already")
         tombstone = account.tombstones.get(attempt_id)
         ended_pod_uid = None if tombstone is None else tombstone.pod_uid
-        self._add_reservation(attempt_id, Reservation(account.node_name, nominal, requests), ended_pod_uid, namespace)
+        reservation = Reservation(account.node_name, nominal, requests)
+        self._add_reservation(attempt_id, reservation, ended_pod_uid, namespace)
 
     def release(self, attempt_id: str) -> None:
         """Free an attempt's reservation after the API server rejected its Pod, unless the attempt already has a Pod.
@@ -141,7 +143,8 @@ class Ledger:
         if allocation.ended_pod_uid is not None and not allocation.ended_on_other_node:
             self._add_tombstone(attempt_id, allocation.node_name, allocation.ended_pod_uid)
         elif account is not None and attempt_id in account.last_report.listed:
-            account.set_reported_only({**account.reported_only, attempt_id: account.last_report.listed[attempt_id]})
+            size = account.last_report.listed[attempt_id]
+            account.set_reported_only({**account.reported_only, attempt_id: size})
 
     def create_answered(self, pod: PodAllocation, resource_version: int) -> None:
         """Turn a reservation into the Pod's allocation, after the create succeeded or the Pod was found by name.
@@ -152,10 +155,12 @@ class Ledger:
             return
         former = self._attempts.get(pod.attempt_id)
         if pod.pod_uid not in self._pods and self._has_ended(pod, former, resource_version):
-            if former is not None and former.state is AllocationState.RESERVED:
+            if former is None:
+                return
+            if former.state is AllocationState.RESERVED:
                 self._free_with_tombstone(former)
                 self._add_tombstone(pod.attempt_id, pod.node_name, pod.pod_uid)
-            elif former is not None:
+            else:
                 self._finish_create(former, created_by_us=False)
             return
         if former is not None and former.pod_uid not in {None, pod.pod_uid}:
@@ -177,9 +182,10 @@ class Ledger:
     def pod_observed(self, pod: PodAllocation) -> None:
         """Record that the Pod cache shows a bound Pod that is not terminal."""
         allocation = self._link_pod(pod, from_cache=True)
-        allocation.state = (
-            AllocationState.OBSERVED_EARLY if allocation.create_is_unanswered else AllocationState.OBSERVED
-        )
+        if allocation.create_is_unanswered:
+            allocation.state = AllocationState.OBSERVED_EARLY
+        else:
+            allocation.state = AllocationState.OBSERVED
         self._assumed.pop(allocation.key, None)
         self._resize(allocation, pod)
         account = self._account_of(allocation)
@@ -195,18 +201,17 @@ class Ledger:
         binding was seen, that node gets the tombstone.
         """
         allocation = self._pods.get(pod_uid)
-        if (
-            allocation is not None
-            and attempt_id == allocation.attempt_id
-            and node_name not in {"", allocation.node_name}
-        ):
+        if allocation is None:
+            if attempt_id and attempt_id not in self._attempts:
+                self._add_tombstone(attempt_id, node_name, pod_uid)
+            return
+        ended_on_other_node = node_name not in {"", allocation.node_name}
+        if ended_on_other_node and attempt_id == allocation.attempt_id:
             self._move(allocation, node_name)
-        if allocation is not None and allocation.reservation is not None:
+        if allocation.reservation is not None:
             self._revert_to_reservation(allocation, allocation.reservation)
-        elif allocation is not None:
+        else:
             self._free_with_tombstone(allocation)
-        elif attempt_id and attempt_id not in self._attempts:
-            self._add_tombstone(attempt_id, node_name, pod_uid)
 
     def set_warm(self, attempt_id: str, *, warm: bool) -> None:
         allocation = self._attempts.get(attempt_id)
@@ -239,7 +244,8 @@ class Ledger:
         A Pod that was created up to that version but never appeared in the cache is gone, so its allocation is freed.
         """
         self._pods_version = max(self._pods_version, resource_version)
-        for allocation in [each for each in self._assumed.values() if each.created_version <= self._pods_version]:
+        gone = [each for each in self._assumed.values() if each.created_version <= self._pods_version]
+        for allocation in gone:
             self._free_with_tombstone(allocation)
 
     def accept_report(self, report: Report, now_s: float) -> bool:
@@ -272,25 +278,25 @@ class Ledger:
 
     def _apply_listing(self, account: Account, report: Report) -> None:
         reported_only: dict[str, Resources] = {}
-        alone: dict[str, int] = {}
+        reports_without_pod: dict[str, int] = {}
         for attempt_id, size in report.sandboxes.items():
             tombstone = account.tombstones.get(attempt_id)
             if tombstone is not None:
                 tombstone.listed += 1
                 tombstone.absent = 0
-                if tombstone.listed >= LISTINGS_THAT_MAKE_A_ZOMBIE:
+                if tombstone.listed >= ZOMBIE_AFTER_REPORTS:
                     reported_only[attempt_id] = size
             elif attempt_id not in self._attempts:
                 reported_only[attempt_id] = size
-                alone[attempt_id] = account.last_report.listed_alone.get(attempt_id, 0) + 1
+                reports_without_pod[attempt_id] = account.last_report.reports_without_pod.get(attempt_id, 0) + 1
         for attempt_id in list(account.tombstones):
             if attempt_id not in report.sandboxes:
                 tombstone = account.tombstones[attempt_id]
                 tombstone.absent += 1
-                if tombstone.absent >= ABSENCES_THAT_END_A_TOMBSTONE:
+                if tombstone.absent >= TOMBSTONE_EXPIRES_AFTER_REPORTS:
                     del account.tombstones[attempt_id]
         account.last_report.listed = report.sandboxes
-        account.last_report.listed_alone = alone
+        account.last_report.reports_without_pod = reports_without_pod
         account.set_reported_only(reported_only)
 
     def _account_of(self, allocation: Allocation) -> Account | None:
@@ -298,10 +304,15 @@ class Ledger:
         return None if node_uid is None else self._accounts[node_uid]
 
     def _has_ended(self, pod: PodAllocation, former: Allocation | None, resource_version: int) -> bool:
-        if resource_version <= self._pods_version or (former is not None and former.ended_pod_uid == pod.pod_uid):
+        """Return whether the Pod in a create's response is known to be gone already."""
+        if resource_version <= self._pods_version:
+            return True  # The Pod cache would show it by now.
+        if former is not None and former.ended_pod_uid == pod.pod_uid:
             return True
         node_uid = self._node_uids.get(pod.node_name)
-        tombstone = None if node_uid is None else self._accounts[node_uid].tombstones.get(pod.attempt_id or "")
+        if node_uid is None:
+            return False
+        tombstone = self._accounts[node_uid].tombstones.get(pod.attempt_id or "")
         return tombstone is not None and tombstone.pod_uid == pod.pod_uid
 
     def _link_pod(self, pod: PodAllocation, *, from_cache: bool) -> Allocation:
@@ -314,25 +325,29 @@ class Ledger:
         attempt_id = pod.attempt_id or None
         if allocation is None and attempt_id is not None:
             allocation = self._attempts.get(attempt_id)
-            if allocation is not None and allocation.pod_uid is not None:
+            if allocation is not None and allocation.pod_uid is not None:  # Another Pod has this attempt ID.
                 allocation = None
                 attempt_id = None
         if allocation is None:
-            state = AllocationState.OBSERVED if from_cache else AllocationState.RESERVED
-            key = attempt_id or pod.pod_uid
-            allocation = Allocation(key, attempt_id, pod.node_name, pod.nominal, pod.requests, pod.starting, state)
-            allocation.by_extender = pod.by_extender
-            allocation.namespace = pod.namespace
-            allocation.running_since_s = -inf if pod.is_old else inf
-            if attempt_id is not None:
-                self._attempts[attempt_id] = allocation
-            self._add_to_node(allocation)
+            allocation = self._add_allocation(pod, attempt_id, from_cache=from_cache)
         elif allocation.node_name != pod.node_name and (from_cache or not allocation.is_observed):
             self._move(allocation, pod.node_name)
             self._add_placeholder(allocation)
         if allocation.pod_uid is None:
             allocation.pod_uid = pod.pod_uid
             self._pods[pod.pod_uid] = allocation
+        return allocation
+
+    def _add_allocation(self, pod: PodAllocation, attempt_id: str | None, *, from_cache: bool) -> Allocation:
+        state = AllocationState.OBSERVED if from_cache else AllocationState.RESERVED
+        key = attempt_id or pod.pod_uid
+        allocation = Allocation(key, attempt_id, pod.node_name, pod.nominal, pod.requests, pod.starting, state)
+        allocation.by_extender = pod.by_extender
+        allocation.namespace = pod.namespace
+        allocation.running_since_s = -inf if pod.is_old else inf
+        if attempt_id is not None:
+            self._attempts[attempt_id] = allocation
+        self._add_to_node(allocation)
         return allocation
 
     def _resize(self, allocation: Allocation, pod: PodAllocation) -> None:
@@ -345,13 +360,15 @@ class Ledger:
 
     def _move(self, allocation: Allocation, node_name: str) -> None:
         """Move an allocation to another node, and correct the optimistic accounting of both nodes."""
-        if (account := self._account_of(allocation)) is not None and allocation.counts_optimistically:
-            account.optimistic_remove(allocation.nominal)
+        old_account = self._account_of(allocation)
+        if old_account is not None and allocation.counts_optimistically:
+            old_account.optimistic_remove(allocation.nominal)
         self._remove_from_node(allocation)
         allocation.node_name = node_name
         self._add_to_node(allocation)
-        if (account := self._account_of(allocation)) is not None and allocation.counts_optimistically:
-            account.optimistic_add(allocation.nominal)
+        new_account = self._account_of(allocation)
+        if new_account is not None and allocation.counts_optimistically:
+            new_account.optimistic_add(allocation.nominal)
 
     def _add_to_node(self, allocation: Allocation) -> None:
         account = self._account_of(allocation)
@@ -383,8 +400,10 @@ class Ledger:
         """Free an allocation whose Pod has ended, and keep older reports from counting it again."""
         self._remove_optimistically(allocation)
         self._delete_allocation(allocation)
-        if allocation.attempt_id is None or (allocation.pod_uid is None and allocation.ended_on_other_node):
+        if allocation.attempt_id is None:
             return
+        if allocation.pod_uid is None and allocation.ended_on_other_node:
+            return  # The other node has the tombstone.
         self._add_tombstone(allocation.attempt_id, allocation.node_name, allocation.pod_uid or allocation.ended_pod_uid)
 
     def _finish_create(self, allocation: Allocation, *, created_by_us: bool) -> None:
@@ -408,9 +427,7 @@ class Ledger:
         if allocation.reservation is None or allocation.placeholder is not None:
             return
         key = PLACEHOLDER_KEY_PREFIX + allocation.key
-        allocation.placeholder = Allocation(
-            key, None, *allocation.reservation, starting=True, state=AllocationState.RESERVED
-        )
+        allocation.placeholder = _reserved_allocation(key, allocation.reservation, attempt_id=None)
         self._add_to_node(allocation.placeholder)
 
     def _remove_placeholder(self, allocation: Allocation) -> None:
@@ -429,7 +446,7 @@ class Ledger:
     def _add_reservation(
         self, attempt_id: str, reservation: Reservation, ended_pod_uid: str | None, namespace: str
     ) -> None:
-        allocation = Allocation(attempt_id, attempt_id, *reservation, starting=True, state=AllocationState.RESERVED)
+        allocation = _reserved_allocation(attempt_id, reservation, attempt_id=attempt_id)
         allocation.reservation = reservation
         allocation.ended_pod_uid = ended_pod_uid
         allocation.namespace = namespace
@@ -450,3 +467,8 @@ class Ledger:
         self._assumed.pop(allocation.key, None)
         if allocation.pod_uid is not None:
             self._pods.pop(allocation.pod_uid, None)
+
+
+def _reserved_allocation(key: str, reservation: Reservation, *, attempt_id: str | None) -> Allocation:
+    node_name, nominal, requests = reservation
+    return Allocation(key, attempt_id, node_name, nominal, requests, starting=True, state=AllocationState.RESERVED)

@@ -31,8 +31,7 @@ class Shares:
         self._nodes[node_uid] = sums
         self._used.update(sums.used)
         self._reserved.update(sums.reserved)
-        while self._nodes[oldest := next(iter(self._nodes))].counts_until_s < now_s:
-            self.forget(oldest)
+        self._forget_expired(now_s)
 
     def forget(self, node_uid: str) -> None:
         sums = self._nodes.pop(node_uid, None)
@@ -42,7 +41,15 @@ class Shares:
             self._used[namespace] -= sums.used[namespace]
             self._reserved[namespace] -= reserved
             if not self._reserved[namespace]:
-                del self._used[namespace], self._reserved[namespace]
+                del self._used[namespace]
+                del self._reserved[namespace]
+
+    def _forget_expired(self, now_s: float) -> None:
+        while self._nodes:
+            oldest_uid = next(iter(self._nodes))
+            if self._nodes[oldest_uid].counts_until_s >= now_s:
+                return
+            self.forget(oldest_uid)
 
 
 def _share(used: Counter[str], reserved: Counter[str], namespace: str) -> float:

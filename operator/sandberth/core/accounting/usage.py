@@ -2,7 +2,7 @@
 
     memory = what was measured
              - what the Sandboxes used that have ended since
-             + what each young Sandbox still lacks to its expected use
+             + what each young Sandbox is expected to use beyond its measured use
 
 An agent idles before it works, so a Sandbox is young until reports have seen it run for a minute. It is expected to
 use its reservation, or more if the settled Sandboxes of its namespace use more of theirs, up to its limit. Warm Pods
@@ -24,9 +24,9 @@ from sandberth.core.accounting.shares import NodeSums, Shares
 from sandberth.core.nodes.report import Report
 
 YOUNG_SECONDS = 60.0
-KEPT_SECONDS = 600.0
-_WEIGHT_OF_THE_NEWEST = 0.05
-_MAX_PLAUSIBLE_OVERCOMMIT = 100  # Nothing is learned from a report that has allocated more times the node's CPU.
+MEASUREMENT_TTL_SECONDS = 600.0
+_SMOOTHING_FACTOR = 0.05  # The weight of the newest report in the moving average of the CPU share.
+_MAX_PLAUSIBLE_OVERCOMMIT = 100  # Nothing is learned from a report that allocates over 100 times the node's CPU.
 
 
 def expected_cpu(account: Account, now_s: float, share: float = 0.0) -> float:
@@ -39,7 +39,7 @@ def expected_cpu(account: Account, now_s: float, share: float = 0.0) -> float:
 
 
 def expected_memory(account: Account, now_s: float, reserved: int = 0, burst: int = 0, namespace: str = "") -> int:
-    """Return a node's memory use, with one more Sandbox that reserves so much and may use `burst` more."""
+    """Return a node's memory use, with one more Sandbox that has `reserved` bytes and may use `burst` more."""
     last = account.measurement
     if now_s > last.counts_until_s:
         return account.held_memory + account.reported_only_memory - account.score.warm_memory + reserved
@@ -63,8 +63,8 @@ class _CpuShare:
         return self.used / self.size if self.size else default
 
     def learn(self, share: float, size: float) -> None:
-        self.used += _WEIGHT_OF_THE_NEWEST * (max(0.0, share) * size - self.used)
-        self.size += _WEIGHT_OF_THE_NEWEST * (size - self.size)
+        self.used += _SMOOTHING_FACTOR * (max(0.0, share) * size - self.used)
+        self.size += _SMOOTHING_FACTOR * (size - self.size)
 
 
 class Usage:
@@ -86,7 +86,7 @@ class Usage:
         account.measurement = Measurement(
             used=report.used,
             fresh_until_s=fresh_until_s,
-            counts_until_s=max(fresh_until_s, now_s + KEPT_SECONDS),
+            counts_until_s=max(fresh_until_s, now_s + MEASUREMENT_TTL_SECONDS),
             active_cpu=_held_cpu_at(report, account) - account.score.warm_cpu,
             cpu_share=self.cpu.value(default=0.0),
             sandbox_memory=by_sandbox,
@@ -96,8 +96,9 @@ class Usage:
         for each in _sandboxes(account):
             # A Pod that was claimed just now is still listed under its pool's ID, and keeps what it had there.
             if each.key in by_sandbox or _is_listed(each, report):
-                account.set_memory(each, used=by_sandbox.get(each.key, 0), settled=_has_settled(each, report, now_s))
-        self.memory.replace(account.node_uid, _sums_of_the_settled(account), now_s)
+                settled = _advance_settling(each, report, now_s)
+                account.set_memory(each, used=by_sandbox.get(each.key, 0), settled=settled)
+        self.memory.replace(account.node_uid, _settled_sums(account), now_s)
         self.renew_expectations(account)
 
     def renew_expectations(self, account: Account) -> None:
@@ -130,7 +131,8 @@ def _is_listed(allocation: Allocation, report: Report) -> bool:
     return allocation.is_observed
 
 
-def _has_settled(allocation: Allocation, report: Report, now_s: float) -> bool:
+def _advance_settling(allocation: Allocation, report: Report, now_s: float) -> bool:
+    """Note when a report first shows a Sandbox running, and return whether it has settled since."""
     if allocation.starting or allocation.warm or not _is_listed(allocation, report):
         return allocation.settled
     allocation.running_since_s = min(allocation.running_since_s, now_s)
@@ -140,15 +142,15 @@ def _has_settled(allocation: Allocation, report: Report, now_s: float) -> bool:
 def _memory_by_sandbox(account: Account, report: Report, total: int) -> Mapping[str, int]:
     """Return each Sandbox's part of a node's measured memory. The parts never exceed the total."""
     if report.sandbox_memory is None:
-        return _divided(account, report, total)
+        return _divide_by_reservation(account, report, total)
     claimed = sum(report.sandbox_memory.values())
     if claimed <= total:
         return report.sandbox_memory
     return {attempt_id: used * total // claimed for attempt_id, used in report.sandbox_memory.items()}
 
 
-def _divided(account: Account, report: Report, total: int) -> dict[str, int]:
-    """For a report without figures, divide what the other Pods' requests leave among the Sandboxes, by reservation."""
+def _divide_by_reservation(account: Account, report: Report, total: int) -> dict[str, int]:
+    """Estimate each Sandbox's memory use if a report has only the total. Other Pods count with their requests."""
     if report.complete:
         reserved = {attempt_id: size.memory_bytes for attempt_id, size in report.sandboxes.items()}
         allocated = report.allocated.memory_bytes
@@ -159,14 +161,15 @@ def _divided(account: Account, report: Report, total: int) -> dict[str, int]:
         if each.warm:
             reserved.pop(each.key, None)
     all_reserved = sum(reserved.values())
-    left = max(0, total - max(0, allocated - all_reserved))
-    parts = {attempt_id: left * size // all_reserved for attempt_id, size in reserved.items() if size}
+    used_by_others = max(0, allocated - all_reserved)
+    to_divide = max(0, total - used_by_others)
+    parts = {attempt_id: to_divide * size // all_reserved for attempt_id, size in reserved.items() if size}
     for attempt_id in parts.keys() & account.allocations.keys():
         parts[attempt_id] = min(parts[attempt_id], account.allocations[attempt_id].memory_limit)
     return parts
 
 
-def _sums_of_the_settled(account: Account) -> NodeSums:
+def _settled_sums(account: Account) -> NodeSums:
     sums = NodeSums(Counter(), Counter(), account.measurement.counts_until_s)
     for each in _sandboxes(account):
         if each.settled and each.nominal.memory_bytes:
@@ -183,5 +186,6 @@ def _held_cpu_at(report: Report, account: Account) -> int:
     """
     if not report.complete:
         return account.reconciled.cpu_millicores
-    ours = sum(each.nominal.cpu_millicores for each in _sandboxes(account))
-    return account.held_cpu - ours + sum(size.cpu_millicores for size in report.sandboxes.values())
+    other_pods_cpu = account.held_cpu - sum(each.nominal.cpu_millicores for each in _sandboxes(account))
+    listed_cpu = sum(size.cpu_millicores for size in report.sandboxes.values())
+    return other_pods_cpu + listed_cpu

@@ -115,9 +115,9 @@ class Term:
     def matches(self, node: NodeFacts) -> bool:
         if not self.expressions and not self.fields:
             return False
-        return all(expression.holds(node.labels) for expression in self.expressions) and all(
-            requirement.holds({NAME_FIELD: node.name}) for requirement in self.fields
-        )
+        if not all(expression.holds(node.labels) for expression in self.expressions):
+            return False
+        return all(requirement.holds({NAME_FIELD: node.name}) for requirement in self.fields)
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,20 +144,27 @@ class Constraints:
     def avoided_taints(self, node: NodeFacts) -> list[Taint]:
         """Return the PreferNoSchedule taints that are not tolerated. Any of them makes the node a last resort."""
         soft = (taint for taint in node.taints if taint.effect == "PreferNoSchedule")
-        return [taint for taint in soft if not any(toleration.tolerates(taint) for toleration in self.tolerations)]
+        return [taint for taint in soft if not self._tolerates(taint)]
 
     def rejection(self, node: NodeFacts) -> Rejection | None:
         for taint in node.taints:
-            if taint.effect != "PreferNoSchedule" and not any(t.tolerates(taint) for t in self.tolerations):
+            if taint.effect != "PreferNoSchedule" and not self._tolerates(taint):
                 return Rejection.TAINTED
         for key, value in self.node_selector:
             if node.labels.get(key) != value:
                 return Rejection.NODE_SELECTOR
-        if self.affinity is not None and not any(term.matches(node) for term in self.affinity):
+        if self.affinity is not None and not _matches_any(self.affinity, node):
             return Rejection.NODE_AFFINITY
         if self.architecture is not None and node.labels.get(ARCHITECTURE_LABEL) != self.architecture:
             return Rejection.ARCHITECTURE
-        if self.operating_system not in {None, node.labels.get(OS_LABEL, LINUX)}:
+        if self.operating_system is not None and node.labels.get(OS_LABEL, LINUX) != self.operating_system:
             return Rejection.OPERATING_SYSTEM
-        mountable = all(any(term.matches(node) for term in terms) for terms in self.volumes)
-        return None if mountable else Rejection.VOLUME
+        can_mount_all = all(_matches_any(terms, node) for terms in self.volumes)
+        return None if can_mount_all else Rejection.VOLUME
+
+    def _tolerates(self, taint: Taint) -> bool:
+        return any(toleration.tolerates(taint) for toleration in self.tolerations)
+
+
+def _matches_any(terms: tuple[Term, ...], node: NodeFacts) -> bool:
+    return any(term.matches(node) for term in terms)

@@ -10,7 +10,7 @@ from math import inf
 
 # containerd lists an image's compressed size, and keeps both those layers and their unpacked files.
 UNPACKING_FACTOR = 3
-_MAX_EXAMPLES = 32
+_MAX_EXAMPLES_PER_NAMESPACE = 32
 _MAX_NAMESPACES = 4096
 
 
@@ -36,9 +36,11 @@ class ImageDisks:
         if not self._bytes and not self._mean_bytes:
             return 0
         uses = self._uses.get(node_name, {})
-        namespaces = dict.fromkeys(images, namespace)
-        namespaces |= {image: use.namespace for image, use in uses.items() if use.pods or now_s < use.expected_until_s}
-        return sum(self._bytes.get(image) or self._mean_bytes.get(owner, 0) for image, owner in namespaces.items())
+        # An image that no Node lists counts with the mean of the namespace that uses it.
+        owners = {image: use.namespace for image, use in uses.items() if use.pods or now_s < use.expected_until_s}
+        for image in images:
+            owners.setdefault(image, namespace)
+        return sum(self._bytes.get(image) or self._mean_bytes.get(owner, 0) for image, owner in owners.items())
 
     def set_sizes(self, node_name: str, sizes: Mapping[str, int], *, is_unpacked: bool) -> None:
         factor = 1 if is_unpacked else UNPACKING_FACTOR
@@ -70,7 +72,8 @@ class ImageDisks:
 
     def _use_of(self, node_name: str, image: str, namespace: str) -> _Use:
         self._learn(namespace, image)
-        return self._uses.setdefault(node_name, {}).setdefault(image, _Use(namespace))
+        uses = self._uses.setdefault(node_name, {})
+        return uses.setdefault(image, _Use(namespace))
 
     def _drop_unused(self, node_name: str, now_s: float) -> None:
         uses = self._uses.pop(node_name, {})
@@ -84,8 +87,9 @@ class ImageDisks:
             return
         examples = self._examples.pop(namespace, {})
         examples[image] = size
-        if len(examples) > _MAX_EXAMPLES:
-            del examples[next(iter(examples))]
+        if len(examples) > _MAX_EXAMPLES_PER_NAMESPACE:
+            oldest_image = next(iter(examples))
+            del examples[oldest_image]
         self._examples[namespace] = examples
         self._mean_bytes[namespace] = sum(examples.values()) // len(examples)
         if len(self._examples) > _MAX_NAMESPACES:

@@ -16,11 +16,11 @@ from typing import NamedTuple, TypeVar
 
 V = TypeVar("V")
 
-FAILURES_THAT_CLOSE = 2
-_NAMESPACES_THAT_CLOSE_FOR_ALL = 2
+FAILURE_THRESHOLD = 2  # A node is failing once this many Pods have failed to start on it.
+_NAMESPACE_THRESHOLD = 2  # It is closed to all once the starts of this many namespaces have failed.
 FIRST_PAUSE_SECONDS = 10.0
 MAX_PAUSE_SECONDS = 60.0
-FORGOTTEN_SECONDS = 900.0
+FAILURE_TTL_SECONDS = 900.0
 HICCUP_SECONDS = 30.0  # A healthy node may be without addresses for this long.
 _MAX_WORKLOADS = 4096
 _MAX_CAUSE_LENGTH = 500
@@ -44,9 +44,9 @@ class Health:
     namespaces: frozenset[str] = frozenset()
     cause: str = ""
     starts: int = 0
-    no_address_since_s: float = inf  # When a Pod first got none, if nothing has started here since.
+    no_address_since_s: float = inf  # When a Pod first got no IP address, if nothing has started here since.
     _failed_pods: set[str] = field(default_factory=set)
-    _forgotten_at_s: float = 0.0
+    _expires_at_s: float = 0.0
     _is_try_due: bool = False
     _try_at_s: float = 0.0
     _pause_seconds: float = 0.0
@@ -54,7 +54,7 @@ class Health:
     @property
     def fails_for_all(self) -> bool:
         """Whether every namespace must avoid the node."""
-        return self.is_failing and len(self.namespaces) >= _NAMESPACES_THAT_CLOSE_FOR_ALL
+        return self.is_failing and len(self.namespaces) >= _NAMESPACE_THRESHOLD
 
     def fails_for(self, namespace: str) -> bool:
         """Return whether the starts of a namespace are expected to fail here."""
@@ -71,12 +71,12 @@ class Health:
 
     def count_failure(self, start: Start, cause: str, now_s: float) -> None:
         """Count a failure that was the node's fault."""
-        if len(self._failed_pods) < FAILURES_THAT_CLOSE:
+        if len(self._failed_pods) < FAILURE_THRESHOLD:
             self._failed_pods.add(start.pod_uid)
-        if len(self.namespaces) < _NAMESPACES_THAT_CLOSE_FOR_ALL:
+        if len(self.namespaces) < _NAMESPACE_THRESHOLD:
             self.namespaces |= {start.namespace}
-        self._forgotten_at_s = now_s + FORGOTTEN_SECONDS
-        if self.is_failing or len(self._failed_pods) == FAILURES_THAT_CLOSE:
+        self._expires_at_s = now_s + FAILURE_TTL_SECONDS
+        if self.is_failing or len(self._failed_pods) == FAILURE_THRESHOLD:
             self.set_failing(self.namespaces, cause, now_s)
 
     def set_failing(self, namespaces: Iterable[str], cause: str, now_s: float) -> None:
@@ -86,7 +86,7 @@ class Health:
         self.is_failing = True
         self.namespaces = frozenset(namespaces)
         self.cause = cause
-        self._forgotten_at_s = now_s + FORGOTTEN_SECONDS
+        self._expires_at_s = now_s + FAILURE_TTL_SECONDS
 
     def clear(self) -> None:
         """Drop the evidence."""
@@ -97,7 +97,7 @@ class Health:
 
     def review(self, now_s: float) -> bool:
         """Open the node for a try, or drop old evidence, if it is time. Return whether either happened."""
-        if now_s >= self._forgotten_at_s:
+        if now_s >= self._expires_at_s:
             self.clear()
             return True
         if self.is_failing and not self._is_try_due and now_s >= self._try_at_s:
@@ -114,8 +114,13 @@ class Health:
 class _Failure(NamedTuple):
     start: Start
     cause: str
-    starts_before: int  # If the node's count has grown since, something has started there.
+    starts_before: int  # If `Health.starts` has grown since, something has started there.
     at_s: float
+
+
+class _Success(NamedTuple):
+    health: Health  # Of the node on which the Pod started.
+    created_at: str
 
 
 class StartHistory:
@@ -124,7 +129,7 @@ class StartHistory:
     def __init__(self) -> None:
         # The failures that no start on another node has confirmed yet, and the newest start, by workload.
         self._unconfirmed: OrderedDict[int, dict[Health, list[_Failure]]] = OrderedDict()
-        self._newest: OrderedDict[int, tuple[Health, str]] = OrderedDict()
+        self._newest: OrderedDict[int, _Success] = OrderedDict()
         self._suspects: set[Health] = set()
         self._changed: set[str] = set()
 
@@ -140,20 +145,22 @@ class StartHistory:
         self, health: Health, start: Start, cause: str, now_s: float, *, blames_node: bool = False
     ) -> None:
         failure = _Failure(start, cause[:_MAX_CAUSE_LENGTH], health.starts, now_s)
-        other, created_at = self._newest.get(start.workload, (health, ""))
-        if blames_node or (other is not health and created_at >= start.created_at):
+        if blames_node or self._has_started_elsewhere(health, start):
             self._confirm(health, failure, now_s)
             return
         by_node = self._unconfirmed.get(start.workload, {})
-        by_node[health] = [*by_node.get(health, ()), failure][-FAILURES_THAT_CLOSE:]
+        failures = [*by_node.get(health, ()), failure]
+        by_node[health] = failures[-FAILURE_THRESHOLD:]
         _remember(self._unconfirmed, start.workload, by_node)
 
     def count_missing_address(self, health: Health, start: Start, cause: str, now_s: float, *, times: int) -> bool:
         """Count a Pod that got no address as a failure, unless that may be a hiccup. Return whether it counted."""
         health.no_address_since_s = min(health.no_address_since_s, now_s)
-        if counts := times > 1 or now_s - health.no_address_since_s >= HICCUP_SECONDS:
-            self.count_failure(health, start, cause, now_s)
-        return counts
+        is_hiccup = times <= 1 and now_s - health.no_address_since_s < HICCUP_SECONDS
+        if is_hiccup:
+            return False
+        self.count_failure(health, start, cause, now_s)
+        return True
 
     def count_start(self, health: Health, start: Start, now_s: float) -> None:
         health.starts += 1
@@ -162,7 +169,7 @@ class StartHistory:
         by_node = self._unconfirmed.pop(start.workload, {})
         if health in by_node:
             return  # The workload had failed here too, so the cause lay elsewhere, as with a registry's outage.
-        _remember(self._newest, start.workload, (health, start.created_at))
+        _remember(self._newest, start.workload, _Success(health, start.created_at))
         for other, failures in by_node.items():
             for failure in failures:
                 self._confirm(other, failure, now_s)
@@ -181,13 +188,23 @@ class StartHistory:
 
     def review(self, now_s: float) -> set[str]:
         """Let time pass. Return the UIDs of the nodes whose health has changed since the last call."""
-        changed = self._changed | {health.node_uid for health in self._suspects if health.review(now_s)}
+        changed = self._changed
+        for health in self._suspects:
+            if health.review(now_s):
+                changed.add(health.node_uid)
         self._suspects = {health for health in self._suspects if health.namespaces}
         self._changed = set()
         return changed
 
+    def _has_started_elsewhere(self, health: Health, start: Start) -> bool:
+        """Return whether a Pod of the same workload, and no older than this one, has started on another node."""
+        newest = self._newest.get(start.workload)
+        if newest is None or newest.health is health:
+            return False
+        return newest.created_at >= start.created_at
+
     def _confirm(self, health: Health, failure: _Failure, now_s: float) -> None:
-        if failure.starts_before == health.starts and now_s - failure.at_s < FORGOTTEN_SECONDS:
+        if failure.starts_before == health.starts and now_s - failure.at_s < FAILURE_TTL_SECONDS:
             health.count_failure(failure.start, failure.cause, now_s)
             self._suspects.add(health)
             self._changed.add(health.node_uid)

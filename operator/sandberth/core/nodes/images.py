@@ -20,16 +20,21 @@ MAX_REMEMBERED_IMAGES = 4_000
 # A node is assumed to keep an image this long after its last use, because a kubelet deletes unused images silently.
 KEPT_AFTER_USE_SECONDS = 1800.0
 # A chosen node counts as pulling the Sandbox's images for this long, which covers the time until the Pod appears.
-EXPECTED_SECONDS = 30.0
+EXPECTED_PULL_SECONDS = 30.0
 _DEFAULT_REGISTRY = "docker.io"
 
 
 class Presence(IntEnum):
-    """Says how far a node is with an image. A higher value means a faster start."""
+    """Says whether a node has an image, or is pulling it. A higher value means a faster start."""
 
     ABSENT = 0
     PULLING = 1
     PRESENT = 2
+
+
+class _Remembered(NamedTuple):
+    presence: Presence
+    until_s: float
 
 
 class ImageUse(NamedTuple):
@@ -47,20 +52,24 @@ def full_name(image: str) -> str:
     """Return an image's name as container runtimes list it: with its registry, and with either a digest or a tag."""
     name, _, digest = image.partition("@")
     registry, slash, path = name.partition("/")
-    if not (slash and ("." in registry or ":" in registry or registry == "localhost")):
+    looks_like_a_host = "." in registry or ":" in registry or registry == "localhost"
+    if not slash or not looks_like_a_host:
         registry = _DEFAULT_REGISTRY
         path = name
     if registry in {_DEFAULT_REGISTRY, f"index.{_DEFAULT_REGISTRY}"}:
         registry = _DEFAULT_REGISTRY
-        path = path if "/" in path else f"library/{path}"
+        if "/" not in path:
+            path = f"library/{path}"
     repository, _, tag = path.partition(":")
-    full = f"{registry}/{repository}@{digest}" if digest else f"{registry}/{repository}:{tag or 'latest'}"
-    return image if full == image else full
+    version = f"@{digest}" if digest else f":{tag or 'latest'}"
+    full = f"{registry}/{repository}{version}"
+    return image if full == image else full  # The cache then holds one string instead of two equal ones.
 
 
 def full_names(images: Iterable[str | None]) -> tuple[str, ...]:
     """Return the full names of images in their order, without duplicates and without empty or overlong names."""
-    return tuple(dict.fromkeys(full_name(image) for image in images if image and len(image) <= MAX_NAME_LENGTH))
+    names = [full_name(image) for image in images if image and len(image) <= MAX_NAME_LENGTH]
+    return tuple(dict.fromkeys(names))
 
 
 class Images:
@@ -73,7 +82,7 @@ class Images:
         self._pods: Counter[tuple[str, str, Presence]] = Counter()
         # Images that a node probably has or is pulling, although neither a live Pod nor the Node's status shows them.
         # Each entry is keyed by node and image, and has an expiry time.
-        self._remembered: OrderedDict[tuple[str, str], tuple[Presence, float]] = OrderedDict()
+        self._remembered: OrderedDict[tuple[str, str], _Remembered] = OrderedDict()
         # For each image and node, how many sources say that the node has or pulls the image. The sources are the
         # entries of `_listed`, `_pods` and `_remembered`.
         self._evidence: dict[str, dict[str, int]] = {}
@@ -86,9 +95,9 @@ class Images:
             return Presence.PRESENT
         if (node_name, image, Presence.ABSENT) in self._pods:
             return Presence.ABSENT
-        remembered, until_s = self._remembered.get((node_name, image), (Presence.ABSENT, now_s))
-        if now_s < until_s:
-            return remembered
+        remembered = self._remembered.get((node_name, image))
+        if remembered is not None and now_s < remembered.until_s:
+            return remembered.presence
         return Presence.PULLING if (node_name, image, Presence.PULLING) in self._pods else Presence.ABSENT
 
     def presence_of_all(self, node_name: str, images: Iterable[str], now_s: float) -> Presence:
@@ -121,18 +130,19 @@ class Images:
         """Drop what is known about a deleted Node, because a new Node of the same name has a new disk."""
         self.set_listed(node_name, {})
         self.disks.forget_expected(node_name)
-        for name, image in [key for key in self._remembered if key[0] == node_name]:
-            self._forget(name, image)
+        remembered_images = [image for name, image in self._remembered if name == node_name]
+        for image in remembered_images:
+            self._forget(node_name, image)
 
     def expect_pull(self, node_name: str, images: Sequence[str], now_s: float, namespace: str = "") -> Presence:
         """Count the images that a chosen node lacks as being pulled, and return their lowest presence before that."""
-        self.disks.expect_pod(node_name, images, namespace, now_s, now_s + EXPECTED_SECONDS)
+        self.disks.expect_pod(node_name, images, namespace, now_s, now_s + EXPECTED_PULL_SECONDS)
         lowest = Presence.PRESENT
         for image in images:
             presence = self.presence(node_name, image, now_s)
             lowest = min(lowest, presence)
             if presence is Presence.ABSENT:
-                self._remember(node_name, image, Presence.PULLING, now_s + EXPECTED_SECONDS)
+                self._remember(node_name, image, Presence.PULLING, now_s + EXPECTED_PULL_SECONDS)
         return lowest
 
     def add_pod(self, use: ImageUse) -> None:
@@ -141,8 +151,12 @@ class Images:
         for image in use.images:
             self._pods[use.node_name, image, use.presence] += 1
             self._count(use.node_name, image, 1)
-            remembered, _ = self._remembered.get((use.node_name, image), (None, 0.0))
-            if use.presence is not Presence.PULLING or remembered is Presence.PULLING:
+            remembered = self._remembered.get((use.node_name, image))
+            if remembered is None:
+                continue
+            # A Pod is better evidence, but one that has not started yet does not show that the image is gone.
+            is_probably_present = remembered.presence is Presence.PRESENT and use.presence is Presence.PULLING
+            if not is_probably_present:
                 self._forget(use.node_name, image)
 
     def remove_pod(self, use: ImageUse, now_s: float) -> None:
@@ -160,9 +174,10 @@ class Images:
     def _remember(self, node_name: str, image: str, presence: Presence, until_s: float) -> None:
         if self._remembered.pop((node_name, image), None) is None:
             self._count(node_name, image, 1)
-        self._remembered[node_name, image] = presence, until_s
+        self._remembered[node_name, image] = _Remembered(presence, until_s)
         if len(self._remembered) > MAX_REMEMBERED_IMAGES:
-            self._forget(*next(iter(self._remembered)))
+            oldest_node, oldest_image = next(iter(self._remembered))
+            self._forget(oldest_node, oldest_image)
 
     def _forget(self, node_name: str, image: str) -> None:
         if self._remembered.pop((node_name, image), None) is not None:

@@ -45,5 +45,6 @@ def test_pod_events_move_an_entry_of_the_capacity_ledger_through_the_expected_st
         EVENTS[event](ledger)
 
     allocation = ledger.attempt(X)
-    assert (allocation and allocation.state) is state
+    actual = None if allocation is None else allocation.state
+    assert actual is state
     assert held(ledger) == (ZERO if state is None else SIZE)

@@ -203,11 +203,13 @@ TENANTS = pods(["one", "two"], ["sandbox", "sandbox", "warm", "other"])
 def cluster_of(pods, *, has_figures=True):
     """Each Pod comes with whether it is settled. All are measured."""
     cluster = Cluster(*NODES, has_figures=has_figures)
-    for is_settled in (True, False):
-        for fields in (fields for settles, fields in pods if settles == is_settled):
+    for settles, fields in pods:
+        if settles:
             cluster.run(**fields)
-        if is_settled:
-            cluster.settle()
+    cluster.settle()
+    for settles, fields in pods:
+        if not settles:
+            cluster.run(**fields)
     cluster.report()
     return cluster
 
@@ -241,13 +243,13 @@ def test_no_memory_counts_twice(pods, has_figures):
 
 
 @given(TENANTS)
-def test_estimate_exceeds_the_measurement_only_by_what_young_sandboxes_lack_to_their_limit(pods):
+def test_estimate_exceeds_the_measurement_by_at_most_the_unused_limits_of_young_sandboxes(pods):
     cluster = cluster_of(pods)
 
     for node in NODES:
         here = [(settles, fields) for settles, fields in pods if fields["node"] == node]
         measured = sum(fields["uses"] for _, fields in here)
         young = [fields for settles, fields in here if not settles and fields["kind"] == "sandbox"]
-        least = sum(max(0, fields["reserved"] - fields["uses"]) for fields in young)
-        most = sum(4096 - fields["uses"] for fields in young)
-        assert measured + least <= cluster.estimate(node) <= measured + most
+        min_extra = sum(max(0, fields["reserved"] - fields["uses"]) for fields in young)
+        max_extra = sum(4096 - fields["uses"] for fields in young)
+        assert measured + min_extra <= cluster.estimate(node) <= measured + max_extra

@@ -192,7 +192,8 @@ def test_learned_cpu_usage_ratio_converges_to_the_value_in_recent_node_reports()
     before = a_report_listing(200, "a.1")
     after = a_report_listing(600, "a.1")
 
-    values = [learned_fraction(*[before] * 100, *[after] * count) for count in (0, 1, 20, 300)]
+    histories = [[before] * 100 + [after] * count for count in (0, 1, 20, 300)]
+    values = [learned_fraction(*reports) for reports in histories]
 
     assert values == sorted(values)
     assert values[0] == pytest.approx(0.2)

@@ -48,10 +48,10 @@ def test_hard_taints_reject_a_node_and_prefer_no_schedule_taints_do_not(
 def test_node_with_several_taints_is_rejected_unless_every_taint_is_tolerated() -> None:
     node = a_node(taints=(GPU, Taint("team", "red", "NoExecute")))
     one = Toleration("vendor/gpu", "Exists")
-    both = Toleration("team", "Equal", "red")
+    other = Toleration("team", "Equal", "red")
 
     assert Constraints(tolerations=(one,)).rejection(node) is Rejection.TAINTED
-    assert Constraints(tolerations=(one, both)).rejection(node) is None
+    assert Constraints(tolerations=(one, other)).rejection(node) is None
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,9 @@ import pytest
 from sandberth.core.nodes import images as module
 from sandberth.core.nodes.images import Images, ImageUse, Presence, full_name, full_names
 
-ABSENT, PULLING, PRESENT = Presence
+ABSENT = Presence.ABSENT
+PULLING = Presence.PULLING
+PRESENT = Presence.PRESENT
 DIGEST = "sha256:" + "a" * 64
 
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.nodes.images import EXPECTED_SECONDS, Images, ImageUse, Presence
+from sandberth.core.nodes.images import EXPECTED_PULL_SECONDS, Images, ImageUse, Presence
 from sandberth.core.placement.parameters import Parameters
 from sandberth.kube.resources.nodes import convert_node
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_size, an_allocatable, hold, some_requirements
@@ -94,8 +94,8 @@ def test_image_stops_counting_once_its_pods_have_gone_or_never_came():
     images.expect_pull("node", ["app", "other"], 0)
     images.add_pod(use)
 
-    assert [images.disks.bytes_with("node", (), "", now_s) for now_s in (1, EXPECTED_SECONDS)] == [6 * GB, 3 * GB]
-    images.remove_pod(use, EXPECTED_SECONDS)
+    assert [images.disks.bytes_with("node", (), "", now_s) for now_s in (1, EXPECTED_PULL_SECONDS)] == [6 * GB, 3 * GB]
+    images.remove_pod(use, EXPECTED_PULL_SECONDS)
     assert images.disks._uses == {}
 
 

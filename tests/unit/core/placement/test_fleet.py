@@ -128,7 +128,7 @@ def test_unschedulable_node_is_not_sampled_until_it_is_schedulable_again(
 
     assert fleet.observe_node(a_node())
     assert where(fleet) == "fresh"
-    assert not +fleet.unschedulable
+    assert all(count <= 0 for count in fleet.unschedulable.values())
 
 
 def test_report_does_not_make_a_cordoned_node_schedulable() -> None:

@@ -48,11 +48,14 @@ class FullCluster:
             return self.kept.keep_from(asker, node, self.waiters, PARAMETERS, self.now_s)
 
         request = Request(self.fleet, asker.requirements, PARAMETERS, self.rng, self.now_s)
-        while (choice := choose(request)).chosen and keep(choice.chosen.node):
+        choice = choose(request)
+        while choice.chosen is not None and keep(choice.chosen.node):
             request = replace(request, kept=request.kept | {choice.chosen.node.facts.uid})
+            choice = choose(request)
         if choice.chosen is not None:
             reserve(request, asker.uid, choice.chosen.node)
-            node_name = self.running[asker.uid] = choice.chosen.node.facts.name
+            node_name = choice.chosen.node.facts.name
+            self.running[asker.uid] = node_name
             pod = a_pod(asker.uid, pod_uid=asker.uid, node_name=node_name, nominal=asker.requirements.nominal)
             self.fleet.ledger.create_answered(pod, 1)
         return choice
@@ -90,16 +93,17 @@ def test_at_most_two_of_twenty_nodes_reserve_room_for_large_waiting_sandboxes_an
     cluster = FullCluster(20)
     for number in range(5):
         cluster.wait(f"big-{number}", 64 - number)
-    most_kept = 0
+    max_kept = 0
 
     for _ in range(400):
         cluster.now_s += 0.1
         cluster.end_oldest()
         cluster.waiters = [waiter for waiter in cluster.waiters if cluster.place(waiter).chosen is None]
         cluster.start(16)
-        most_kept = max(most_kept, len(set(cluster.kept.nodes().values())))
+        kept_nodes = set(cluster.kept.nodes().values())
+        max_kept = max(max_kept, len(kept_nodes))
 
-    assert (cluster.waiters, most_kept) == ([], 2)
+    assert (cluster.waiters, max_kept) == ([], 2)
 
 
 @pytest.mark.parametrize("obstacle", ["too large", "selector", "other Pod"])
@@ -108,7 +112,8 @@ def test_no_room_is_reserved_for_a_waiting_sandbox_that_would_not_fit_even_if_al
     cluster.end_oldest()
     constraints = Constraints(node_selector=(("zone", "b"),)) if obstacle == "selector" else Constraints()
     cluster.wait("big", 65 if obstacle == "too large" else 60, constraints=constraints)
-    hold(cluster.fleet, "n0", pod_uid="daemon", nominal=a_size(1, 8 * GIB * (obstacle == "other Pod")))
+    daemon_bytes = 8 * GIB if obstacle == "other Pod" else 0
+    hold(cluster.fleet, "n0", pod_uid="daemon", nominal=a_size(1, daemon_bytes))
 
     assert cluster.start(8).chosen is not None
 

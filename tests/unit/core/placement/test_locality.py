@@ -53,7 +53,9 @@ def test_sandboxes_go_to_nodes_that_already_have_their_image_and_still_spread_ev
 
     choices = place_all(fleet, [needing(f"i{number % 20}") for number in range(200)])
 
-    assert all((n - int(each.chosen.node.facts.name[1:])) % 20 in {0, 7, 13} for n, each in enumerate(choices))
+    for number, choice in enumerate(choices):
+        node = int(choice.chosen.node.facts.name.removeprefix("n"))
+        assert (number - node) % 20 in {0, 7, 13}
     assert counts_cv(fleet) <= 0.15
 
 
@@ -62,7 +64,8 @@ def test_sandboxes_with_new_images_prefer_nodes_already_pulling_them_and_still_s
 
     choices = place_all(fleet, [needing(f"i{number // 8}") for number in range(200)])
 
-    assert 25 <= len({(each.chosen.node, number // 8) for number, each in enumerate(choices)}) <= 80
+    pulls = {(each.chosen.node, number // 8) for number, each in enumerate(choices)}
+    assert 25 <= len(pulls) <= 80
     assert counts_cv(fleet) <= 0.2
 
 
@@ -155,8 +158,10 @@ def test_ineligible_or_avoided_node_is_not_chosen_just_because_it_already_has_th
     fleet = a_fleet(a_node("n1"))
     fleet.observe_node(a_node("n0", taints=taints, cordoned=obstacle == "cordoned"))
     if obstacle != "no report":
-        fleet.accept_report(a_report("uid-of-n0", used=a_size(0, 32 * GIB * (obstacle == "memory in use"))), NOW_S)
-    hold(fleet, "n0", pod_uid="p", nominal=a_size(1, 32 * GIB * (obstacle == "full")))
+        used_bytes = 32 * GIB if obstacle == "memory in use" else 0
+        fleet.accept_report(a_report("uid-of-n0", used=a_size(0, used_bytes)), NOW_S)
+    held_bytes = 32 * GIB if obstacle == "full" else 0
+    hold(fleet, "n0", pod_uid="p", nominal=a_size(1, held_bytes))
     fleet.images.set_listed("n0", {"app": 2 * GB})
     options = {obstacle: frozenset({"uid-of-n0"})} if obstacle in {"excluded", "kept"} else {}
 
@@ -220,4 +225,5 @@ def test_node_with_too_little_measured_free_memory_is_chosen_if_no_other_node_is
 
     choice = choose(with_memory_in_use(64), needing(), excluded=excluded, parameters=ALL, rng=Random(), now_s=NOW_S)
 
-    assert (choice.chosen.node.facts.name, "memory use" in choice.drawbacks[0]) == ("n1", True)
+    assert choice.chosen.node.facts.name == "n1"
+    assert "memory use" in choice.drawbacks[0]

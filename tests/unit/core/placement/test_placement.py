@@ -444,13 +444,13 @@ def test_sampler_that_cycles_through_all_nodes_does_not_flood_a_node_that_always
     for number in range(1, 30):
         fleet.accept_report(a_report(f"uid-of-n{number}", 2, allocated=a_size(5_000)), NOW_S)
     rng = Random(0)
-    chosen = Counter[str]()
+    chosen: Counter[str] = Counter()
 
     # Each placement samples the next two nodes of the cycle, so 300 placements go through all 30 nodes 20 times.
     for _ in range(300):
         parameters = Parameters(3, mode=AccountingMode.METRICS, sampler=Sampler.DECK)
         decision = choose(fleet, some_requirements(), parameters=parameters, rng=rng, now_s=NOW_S)
-        chosen.update([chosen_name(decision) or "none"])
+        chosen[chosen_name(decision) or "none"] += 1
 
     assert chosen["n0"] == pytest.approx(20, abs=1)
 
@@ -508,13 +508,13 @@ def test_burst_of_sandboxes_with_almost_no_cpu_evens_out_a_difference_between_no
     assert chosen == {"busy": 20, "idle": 30}
 
 
-def test_least_size_of_the_score_does_not_limit_how_many_small_sandboxes_fit():
+def test_minimum_scored_cpu_does_not_limit_how_many_small_sandboxes_fit():
     fleet = a_fleet(a_node(allocatable=an_allocatable(100)))
     options = {"parameters": Parameters(mode=AccountingMode.OPTIMISTIC), "rng": Random(1), "now_s": NOW_S}
 
     placed = [place(fleet, f"s.{number}", some_requirements(1, 0), **options).chosen for number in range(101)]
 
-    assert sum(each is not None for each in placed) == 100
+    assert sum(1 for each in placed if each is not None) == 100
 
 
 @pytest.mark.parametrize("mode", AccountingMode)

@@ -36,7 +36,9 @@ def run(fleet, name, requirements, node="a", *, starting=False, warm=False, is_s
 
 def report(fleet, node="a", *, used_gib=0.0, used_cpu=0, complete=True, age=0, figures=None):
     account = fleet.by_name(node).account
-    listed = {each.attempt_id: each.nominal for each in account.allocations.values() if each.attempt_id and complete}
+    listed = {}
+    if complete:
+        listed = {each.attempt_id: each.nominal for each in account.allocations.values() if each.attempt_id}
     used = None if used_gib is None else a_size(used_cpu, int(used_gib * GIB))
     sequence = account.report.sequence + 1
     fields = {
@@ -61,11 +63,11 @@ def why_not(fleet, requirements=BURSTING, parameters=ON, now_s=NOW_S):
     return rejection(fleet.by_name("a"), requirements, frozenset(), parameters, now_s)
 
 
-def fill(fleet, requirements, parameters=ON, most=1000):
+def fill(fleet, requirements, parameters=ON, max_sandboxes=1000):
     """Place Sandboxes until one finds no node, and return their nodes' names in order."""
     nodes = []
     rng = Random(1)
-    while len(nodes) < most:
+    while len(nodes) < max_sandboxes:
         attempt = f"new-{len(nodes)}-{rng.random()}"
         chosen = place(fleet, attempt, requirements, parameters=parameters, rng=rng, now_s=NOW_S).chosen
         if chosen is None:
@@ -75,8 +77,9 @@ def fill(fleet, requirements, parameters=ON, most=1000):
 
 
 def container(request=None, limit=None, **fields):
-    amounts = [{} if gib is None else {"memory": f"{gib}Gi"} for gib in (request, limit)]
-    return Container(*amounts, **fields)
+    requests = {} if request is None else {"memory": f"{request}Gi"}
+    limits = {} if limit is None else {"memory": f"{limit}Gi"}
+    return Container(requests, limits, **fields)
 
 
 @pytest.mark.parametrize(
@@ -123,10 +126,8 @@ def test_sandbox_that_reserves_more_than_the_ceiling_gets_an_empty_node():
     fleet = fleet_of("a")
     report(fleet, used_gib=0.5)
 
-    assert (
-        why_not(fleet, some_requirements(100, 9 * GIB, requests=Requests(100, 9 * GIB, memory_burst_bytes=9 * GIB)))
-        is None
-    )
+    large = some_requirements(100, 9 * GIB, requests=Requests(100, 9 * GIB, memory_burst_bytes=9 * GIB))
+    assert why_not(fleet, large) is None
 
 
 def test_node_whose_report_has_no_usage_fills_up_to_the_ceiling_by_reservations():
@@ -272,7 +273,7 @@ def test_busy_node_loses_to_one_with_a_higher_score(used_cpu, mode, winner):
 
     among = choose_among(fleet, {"a", "b"}, ONE_SIZE, usable=bool, parameters=parameters, rng=Random(), now_s=NOW_S)
 
-    assert [among.chosen.node.facts.name] == fill(fleet, ONE_SIZE, parameters, most=1) == [winner]
+    assert [among.chosen.node.facts.name] == fill(fleet, ONE_SIZE, parameters, max_sandboxes=1) == [winner]
 
 
 def test_burst_does_not_pile_up_on_the_only_node_that_was_not_busy():
@@ -282,6 +283,6 @@ def test_burst_does_not_pile_up_on_the_only_node_that_was_not_busy():
         report(fleet, node, used_cpu=8_000)
     report(fleet, "new")
 
-    nodes = fill(fleet, some_requirements(1_000, 1, divides_cpu=True), most=20)
+    nodes = fill(fleet, some_requirements(1_000, 1, divides_cpu=True), max_sandboxes=20)
 
     assert Counter(nodes) == {"new": 12, "a": 4, "b": 4}

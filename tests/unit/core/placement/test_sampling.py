@@ -41,7 +41,7 @@ def test_shuffling_sampler_draws_nodes_of_equal_size_equally_often(count: int, s
     """Nodes are sampled equally often after each full pass. Within a pass their counts differ by at most two."""
     node_set = a_fleet_of(*[8_000] * count).schedulable
     rng = Random(1)
-    seen = Counter[str]()
+    seen: Counter[str] = Counter()
 
     for _ in range(20):
         for _ in range(count):
@@ -79,7 +79,8 @@ def test_shuffling_sampler_draws_nodes_in_proportion_to_their_cpu_even_if_the_ra
 
     seen = count_samples(node_set, 10_000, 1, rng)
 
-    small, large = (sum(seen[f"n{number}"] for number in range(start, 10, 2)) for start in (0, 1))
+    small = sum(seen[f"n{number}"] for number in range(0, 10, 2))
+    large = sum(seen[f"n{number}"] for number in range(1, 10, 2))
     assert large / small == pytest.approx(64 / 48, rel=0.03)
 
 

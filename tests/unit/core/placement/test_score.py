@@ -40,7 +40,7 @@ def test_score_is_the_articles_without_the_flag_or_without_accounting(parameters
 def test_nodes_with_equal_cpus_fill_in_proportion_to_their_memory():
     fleet = a_fleet(*(a_node(str(gib), allocatable=an_allocatable(memory_bytes=gib * GIB)) for gib in (16, 64)))
 
-    assert Counter(fill(fleet, ONE_SIZE, SCORED, most=20)) == {"16": 4, "64": 16}
+    assert Counter(fill(fleet, ONE_SIZE, SCORED, max_sandboxes=20)) == {"16": 4, "64": 16}
 
 
 @pytest.mark.parametrize("requirements", [BURSTING, some_requirements(4_000, divides_cpu=True)], ids=["memory", "CPU"])
@@ -49,7 +49,7 @@ def test_node_that_is_smaller_than_the_sandbox_is_used_last_even_if_it_is_the_ol
     large = an_allocatable(pods=3)
     fleet = a_fleet(a_node("a", allocatable=small), a_node("b", allocatable=large))
 
-    assert fill(fleet, requirements, replace(SCORED, target_load_percent=75)) == [*"bbbaa"]
+    assert fill(fleet, requirements, replace(SCORED, target_load_percent=75)) == list("bbbaa")
 
 
 @pytest.mark.parametrize("key", ["", "karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler"])
@@ -67,8 +67,10 @@ def test_search_for_a_node_that_is_not_busy_is_limited():
     for name in names:
         report(fleet, name, used_cpu=8_000)
 
-    choice = choose_among(
-        fleet, names, ONE_SIZE, usable=lambda node: not checked.append(node), parameters=ON, rng=Random(1), now_s=NOW_S
-    )
+    def is_usable(node):
+        checked.append(node)
+        return True
+
+    choice = choose_among(fleet, names, ONE_SIZE, usable=is_usable, parameters=ON, rng=Random(1), now_s=NOW_S)
 
     assert (choice.compared, len(checked)) == (3, MAX_NODES_SEARCHED)

@@ -241,14 +241,14 @@ def test_evaluation_lists_needed_nodes_by_score_and_then_spare_nodes_by_age():
 
 def test_large_cluster_reuses_its_fill_order_for_a_short_time():
     fleet = numbered(1_000)
-    lineup = needed_nodes(fleet, ONE, ON, NOW_S).order
+    order = needed_nodes(fleet, ONE, ON, NOW_S).order
     burst(fleet, 50)
 
-    assert needed_nodes(fleet, some_requirements(2_000), ON, NOW_S + 0.5).order is lineup
-    assert needed_nodes(fleet, ONE, ON, NOW_S + 1).order is not lineup
+    assert needed_nodes(fleet, some_requirements(2_000), ON, NOW_S + 0.5).order is order
+    assert needed_nodes(fleet, ONE, ON, NOW_S + 1).order is not order
 
 
-def test_reused_lineup_never_yields_a_deleted_node_or_hides_a_new_one():
+def test_reused_fill_order_never_yields_a_deleted_node_or_hides_a_new_one():
     fleet = numbered(100)
     burst(fleet, 1)
     fleet.forget_node("uid-of-n0")
