@@ -11,7 +11,7 @@ from typing import TypeVar
 from sandberth.client import channels, endings
 from sandberth.client.commands import wrapper
 from sandberth.client.commands.process import AsyncProcess
-from sandberth.client.commands.shells import NoAnswer, Place, Shell
+from sandberth.client.commands.shells import ContainerKey, NoAnswer, Shell
 from sandberth.client.errors import (
     ExecError,
     ExecInterrupted,
@@ -50,12 +50,12 @@ class Container:
     pod: Pod
     name: str
     shell: str | None
-    # An API server that is starting refuses everybody for a moment. That is worth waiting for once a command runs.
+    # An API server that is starting briefly rejects every request. Retrying is worthwhile once a command is running.
     retries_refusals: bool = False
 
     @property
-    def place(self) -> Place:
-        return Place(self.locator.last_read().uid, self.pod.identity, self.name)
+    def key(self) -> ContainerKey:
+        return ContainerKey(self.locator.last_read().uid, self.pod.identity, self.name)
 
     async def open_shell(self, wrapped: wrapper.Wrapper, seconds: float) -> Shell:
         """Return a new shell that is ready for the command. Raises NoShell."""
@@ -65,7 +65,7 @@ class Container:
         async def open_once() -> Shell:
             async with AsyncExitStack() as connection:
                 socket = await self.sockets.open_confirmed(connection, self.pod, "exec", query)
-                shell = Shell(self.place, program, socket, connection)
+                shell = Shell(self.key, program, socket, connection)
                 try:
                     await shell.prepare(wrapped)
                 except NoAnswer as error:
@@ -75,17 +75,18 @@ class Container:
                 shell.connection = connection.pop_all()
                 return shell
 
-        return await self._reach(open_once, seconds, is_repeatable=True)
+        return await self._retry(open_once, seconds, is_repeatable=True)
 
     async def exec(self, stack: AsyncExitStack, words: Sequence[str], *, stdin: bool, tty: bool) -> PingingWebSocket:
-        """Start a program with the request itself, and return its websocket, which closes with `stack`."""
-        start = partial(self.sockets.open, stack, self.pod, "exec", self._query(words, stdin=stdin, tty=tty))
-        return await self._reach(start, self.sockets.requests.timeout_seconds, is_repeatable=False)
+        """Start a program directly from the exec request, and return its websocket, which closes with `stack`."""
+        query = self._query(words, stdin=stdin, tty=tty)
+        start = partial(self.sockets.open, stack, self.pod, "exec", query)
+        return await self._retry(start, self.sockets.requests.timeout_seconds, is_repeatable=False)
 
     def _query(self, words: Sequence[str], *, stdin: bool = False, tty: bool = False) -> list[tuple[str, str]]:
         return channels.query_of(self.pod.command(words, self.name), self.name, stdin=stdin, tty=tty)
 
-    async def _reach(self, attempt: Callable[[], Awaitable[T]], seconds: float, *, is_repeatable: bool) -> T:
+    async def _retry(self, attempt: Callable[[], Awaitable[T]], seconds: float, *, is_repeatable: bool) -> T:
         """Try for `seconds` to get through to the container, unless a status shows that it has ended.
 
         An attempt that is not repeatable is tried again only if it cannot have arrived.
@@ -98,15 +99,14 @@ class Container:
                         return await attempt()
                     except SandberthError as error:
                         failure = error
-                    if not self._may_pass(failure, is_repeatable=is_repeatable):
+                    if not self._is_worth_retrying(failure, is_repeatable=is_repeatable):
                         break
                     if ending := await self._find_ending(wait=False):
-                        raise self._not_running(ending, _text_of(failure)) from failure
+                        raise self._describe_not_running(ending, _message_of(failure)) from failure
                     await asyncio.sleep(client_pause(failure, failures))
         raise await self._error_for(failure, seconds)
 
-    def _may_pass(self, error: SandberthError, *, is_repeatable: bool) -> bool:
-        """Return whether an attempt that has failed this way is worth repeating."""
+    def _is_worth_retrying(self, error: SandberthError, *, is_repeatable: bool) -> bool:
         if isinstance(error, NodeError):
             return True
         if not is_repeatable or isinstance(error, NoWebsockets):
@@ -116,11 +116,11 @@ class Container:
         return isinstance(error, Unreachable | NoAnswer | ExecInterrupted)
 
     async def _error_for(self, failure: SandberthError | None, seconds: float) -> SandberthError:
-        """Return the error for the caller, from that of the last attempt. There is none if the first took too long."""
+        """Translate the last attempt's `failure` for the caller. It is None if the first attempt timed out."""
         if isinstance(failure, NodeError) or "container not found" in str(failure):
-            return self._not_running(None, _text_of(failure))
+            return self._describe_not_running(None, _message_of(failure))
         if isinstance(failure, SandboxNotRunning) and failure.message != NO_NODE_ADDRESS:
-            return await self.not_running(failure.message)
+            return await self.not_running_error(failure.message)
         if failure is None or isinstance(failure, NoAnswer | ExecInterrupted):
             cause = f": {failure}" if failure else ""
             return ExecInterrupted(f"the container did not answer within {seconds:g} s{cause}")
@@ -137,65 +137,71 @@ class Container:
                 await self.locator.confirm(self.pod)
                 socket = await self.sockets.open(stack, self.pod, "exec", self._query(words))
                 async for chunk in AsyncProcess(socket, words):
+                    # Without a shell, the only output is the runtime's error on stderr, which `is_running` needs.
                     if chunk.stream == "stdout" or self.shell is None:
                         output = (output + chunk.data)[:_MAX_SCRIPT_OUTPUT_BYTES]
             return output
 
         try:
-            return await self._reach(run_once, seconds, is_repeatable=True)
+            return await self._retry(run_once, seconds, is_repeatable=True)
         except SandberthError:
             return b""
 
     async def is_running(self) -> bool:
-        output = await self.run_script(wrapper.probing())
+        output = await self.run_script(wrapper.probe_script())
+        if output == wrapper.DONE:
+            return True
         # A "shell not found" error also proves that the container runs, because the runtime looks for the shell only in
         # a running container.
-        return output == wrapper.DONE or channels.is_missing(wrapper.SHELLS[0], output.decode("utf-8", "replace"))
+        return channels.is_missing(wrapper.SHELLS[0], output.decode("utf-8", "replace"))
 
-    async def ending(self, program: str, *, wait: bool) -> SandboxEnded | None:
+    async def ended_error(self, program: str, *, wait: bool) -> SandboxEnded | None:
         """Return the error for a program that ended with this container, or None if no status shows such an end.
 
-        With `wait`, allow for statuses that are some seconds late.
+        With `wait`, give the statuses a few seconds to catch up.
         """
-        found = await self._find_ending(wait=wait)
-        if found is None:
+        ending = await self._find_ending(wait=wait)
+        if ending is None:
             return None
-        text = f"ended while {program} was running: {found.text}"
-        return SandboxEnded(self.sockets.namespace, self.sockets.name, text, reason=found.reason, message=found.text)
+        text = f"ended while {program} was running: {ending.text}"
+        return SandboxEnded(self.sockets.namespace, self.sockets.name, text, reason=ending.reason, message=ending.text)
 
-    async def not_running(self, message: str) -> SandboxNotRunning:
-        """Return the error for a command that found this container not running. `message` is what the node said."""
-        return self._not_running(await self._find_ending(wait=True), message)
+    async def not_running_error(self, message: str) -> SandboxNotRunning:
+        """Return the error for a command that found this container not running. `message` comes from the node."""
+        ending = await self._find_ending(wait=True)
+        return self._describe_not_running(ending, message)
 
-    def _not_running(self, found: endings.Ending | None, message: str) -> SandboxNotRunning:
-        cause = f": {found.text}" if found else f", or its node does not respond: {message}"
-        return SandboxNotRunning(
-            self.sockets.namespace,
-            self.sockets.name,
-            f"has no running container{cause}",
-            reason=found.reason if found else "",
-            message=message,
-        )
+    def _describe_not_running(self, ending: endings.Ending | None, message: str) -> SandboxNotRunning:
+        if ending:
+            text = f"has no running container: {ending.text}"
+            reason = ending.reason
+        else:
+            text = f"has no running container, or its node does not respond: {message}"
+            reason = ""
+        return SandboxNotRunning(self.sockets.namespace, self.sockets.name, text, reason=reason, message=message)
 
     async def _find_ending(self, *, wait: bool) -> endings.Ending | None:
-        loop_time = asyncio.get_running_loop().time
-        found = None
+        """Return how the container ended, preferably from the Sandbox's status, and otherwise from the Pod's."""
+        loop = asyncio.get_running_loop()
+        pod_ending = None
         # If the API server is unreachable, give up on finding out why the container ended.
         with suppress(SandberthError, TimeoutError):
-            async with asyncio.timeout(_STATUS_SECONDS) as limit:
+            async with asyncio.timeout(_STATUS_SECONDS) as timeout:
                 while True:
                     try:
                         sandbox = await self.locator.read_sandbox()
                     except SandboxNotFound:
                         return endings.of_deleted_sandbox(self.locator.last_read())
-                    if ending := endings.of_sandbox(sandbox):
-                        return ending
-                    if found is None and (found := await self._ending_of_pod()):
-                        limit.reschedule(loop_time() + _SANDBOX_STATUS_SECONDS)
-                    if found is None and not wait:
-                        break
+                    if sandbox_ending := endings.of_sandbox(sandbox):
+                        return sandbox_ending
+                    if pod_ending is None:
+                        pod_ending = await self._ending_of_pod()
+                        if pod_ending is not None:
+                            timeout.reschedule(loop.time() + _SANDBOX_STATUS_SECONDS)
+                        elif not wait:
+                            return None
                     await asyncio.sleep(_POLL_SECONDS)
-        return found
+        return pod_ending
 
     async def _ending_of_pod(self) -> endings.Ending | None:
         try:
@@ -204,5 +210,5 @@ class Container:
             return None
 
 
-def _text_of(failure: SandberthError | None) -> str:
+def _message_of(failure: SandberthError | None) -> str:
     return failure.message if isinstance(failure, SandboxNotRunning) else str(failure)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import Self
+from typing import NamedTuple, Self
 
 from sandberth.client import channels
 from sandberth.client.commands import podspec, storage, wrapper
@@ -12,7 +12,7 @@ from sandberth.client.commands.arguments import Command
 from sandberth.client.commands.containers import Container, NoShell
 from sandberth.client.commands.process import AsyncProcess, OutOfMemory
 from sandberth.client.commands.queues import CommandQueues
-from sandberth.client.commands.resuming import RETURN_SECONDS, ResumableProcess, Withdrawn
+from sandberth.client.commands.resuming import RECONNECT_SECONDS, ResumableProcess, Withdrawn
 from sandberth.client.commands.shells import IdleShells, Shell
 from sandberth.client.commands.supervising import SupervisedProcess, WrappedProcess
 from sandberth.client.errors import CommandFailed, ExecError, OutputTooLarge
@@ -22,12 +22,12 @@ from sandberth.client.tasks import cancel
 
 MAX_OUTPUT_BYTES = 64 * 2**20
 # A command without a timeout fails if it waits in its Sandbox's command queue and the queue stands still this long.
-_QUEUE_SECONDS = 300.0
+_MAX_QUEUE_STALL_SECONDS = 300.0
 # With a terminal, the command and its wrapper script must fit into the exec URL. They cannot be sent on stdin, because
 # the terminal would echo and alter them.
 _MAX_TERMINAL_SCRIPT_BYTES = 100_000
-_MAX_STARTS = 5
-_CONTINUATION_BYTES = bytes(range(0x80, 0xC0))
+_MAX_START_ATTEMPTS = 5
+_UTF8_CONTINUATION_BYTES = bytes(range(0x80, 0xC0))
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,38 +61,51 @@ class ExecResult:
         return self
 
 
+class _ShellInContainer(NamedTuple):
+    pod_identity: str
+    container: str
+    program: str
+
+
 class Executor:
     def __init__(self, sockets: Sockets, locator: Locator, queues: CommandQueues, shells: IdleShells) -> None:
         self._shells = shells
         self._sockets = sockets
         self._locator = locator
         self._queues = queues
-        self._missing_shells: set[tuple[str, str, str]] = set()  # Each is a Pod's identity, a container and a shell.
+        self._missing_shells: set[_ShellInContainer] = set()
 
     async def run(self, command: Command, max_output_bytes: int, *, truncate: bool = False) -> ExecResult:
         printed = {"stdout": bytearray(), "stderr": bytearray()}
         try:
             async with self.queued(command) as process:
-                await (_collect_ends if truncate else _collect_output)(process, printed, max_output_bytes)
+                if truncate:
+                    await _collect_tails(process, printed, max_output_bytes)
+                else:
+                    await _collect_output(process, printed, max_output_bytes)
                 exit_code = await process.wait()
         except ExecError as error:
             error.stdout = printed["stdout"].decode("utf-8", "replace")
             error.stderr = printed["stderr"].decode("utf-8", "replace")
             raise
-        stdout, stderr = map(bytes, printed.values())
-        return ExecResult(command.words, exit_code, stdout, stderr, process.out_of_memory)
+        return ExecResult(
+            command=command.words,
+            exit_code=exit_code,
+            stdout_bytes=bytes(printed["stdout"]),
+            stderr_bytes=bytes(printed["stderr"]),
+            out_of_memory=process.out_of_memory,
+        )
 
     @asynccontextmanager
     async def queued(self, command: Command) -> AsyncIterator[AsyncProcess]:
         """Wait for a turn in the Sandbox's queue, then yield a running command, and send it its `input`."""
-        seconds = _QUEUE_SECONDS if command.timeout_seconds is None else command.timeout_seconds
+        max_stall_seconds = _MAX_QUEUE_STALL_SECONDS if command.timeout_seconds is None else command.timeout_seconds
+        max_stall_seconds = max(max_stall_seconds, self._sockets.requests.timeout_seconds)
         queue = self._queues.of(self._locator.last_read().uid)
-        async with (
-            queue.slot(command.shown[0], max(seconds, self._sockets.requests.timeout_seconds)),
-            self.process(command) as process,
-            _sending_input(process, command.input if process.takes_input else None),
-        ):
-            yield process
+        async with queue.slot(command.display_words[0], max_stall_seconds), self.process(command) as process:
+            content = command.input if process.takes_input else None
+            async with _sending_input(process, content):
+                yield process
 
     @asynccontextmanager
     async def process(self, command: Command) -> AsyncIterator[SupervisedProcess]:
@@ -108,7 +121,8 @@ class Executor:
             yield AsyncProcess(socket, ("the program",))
 
     async def _start(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
-        for _ in range(_MAX_STARTS - 1):
+        """Start a command, and try again a few times if a lost connection kept it from starting."""
+        for _ in range(_MAX_START_ATTEMPTS - 1):
             with suppress(Withdrawn):
                 return await self._start_once(stack, pod, command)
             await stack.aclose()
@@ -118,17 +132,21 @@ class Executor:
         """Start a command with the first shell that the image has, or else without one."""
         wrapped = self._wrapper_for(pod, command)
         for program in wrapper.SHELLS:
-            if (pod.identity, command.container, program) in self._missing_shells:
+            candidate = _ShellInContainer(pod.identity, command.container, program)
+            if candidate in self._missing_shells:
                 continue
-            container = Container(self._sockets, self._locator, pod, command.container, program)
+            container = Container(self._sockets, self._locator, pod, command.container, shell=program)
             try:
                 return await self._start_wrapped(stack, container, wrapped)
             except NoShell:
-                self._missing_shells.add((pod.identity, command.container, program))
+                self._missing_shells.add(candidate)
                 await stack.aclose()
         if command.purpose:
-            raise NoShell("the image has no sh")
-        container = Container(self._sockets, self._locator, pod, command.container, None)
+            raise NoShell("the image has no sh")  # The client's own scripts cannot run without one.
+        return await self._start_without_shell(stack, pod, command)
+
+    async def _start_without_shell(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
+        container = Container(self._sockets, self._locator, pod, command.container, shell=None)
         socket = await container.exec(stack, wrapper.without_shell(command), stdin=command.stdin, tty=command.tty)
         process = SupervisedProcess(socket, command, container)
         stack.push_async_callback(process.abandon)
@@ -142,14 +160,14 @@ class Executor:
             pod_spec = pod.body.get("spec") or {}
         places = storage.places_for(pod_spec, command.container) if command.is_resumable else ()
         memory = podspec.memory_setup(pod_spec, command.container)
-        return wrapper.Wrapper(command, self._shells.may_reuse, places, memory)
+        return wrapper.Wrapper(command, may_reuse=self._shells.may_reuse, places=places, memory=memory)
 
     async def _start_wrapped(
         self, stack: AsyncExitStack, container: Container, wrapped: wrapper.Wrapper
     ) -> WrappedProcess:
         shell = await self._shell_for(container, wrapped)
-        kind = ResumableProcess if shell.preparation.folder else WrappedProcess
-        process = kind(shell, wrapped, container)
+        process_class = ResumableProcess if shell.preparation.folder else WrappedProcess
+        process = process_class(shell, wrapped, container)
         stack.push_async_callback(self._release, shell, process)
         stack.push_async_callback(process.abandon)
         await process.start()
@@ -158,11 +176,14 @@ class Executor:
     async def _shell_for(self, container: Container, wrapped: wrapper.Wrapper) -> Shell:
         if wrapped.command.tty:
             return await _open_terminal(container, wrapped)
-        idle = None if container.pod.ending else await self._shells.take(container.place, wrapped)
+        if not container.pod.ending:
+            idle = await self._shells.take(container.key, wrapped)
+            if idle is not None:
+                return idle
         seconds = self._sockets.requests.timeout_seconds
         if wrapped.command.is_resumable:
-            seconds = max(seconds, RETURN_SECONDS)
-        return idle or await container.open_shell(wrapped, seconds)
+            seconds = max(seconds, RECONNECT_SECONDS)
+        return await container.open_shell(wrapped, seconds)
 
     async def _release(self, shell: Shell, process: WrappedProcess) -> None:
         if process.has_left_shell_idle:
@@ -173,38 +194,40 @@ class Executor:
 
 async def _open_terminal(container: Container, wrapped: wrapper.Wrapper) -> Shell:
     """Open a shell whose script is part of the request, and runs at once."""
-    script = wrapped.running_in_terminal().encode("utf-8", "surrogateescape")
+    script = wrapped.terminal_script().encode("utf-8", "surrogateescape")
     if len(script) > _MAX_TERMINAL_SCRIPT_BYTES:
         raise ExecError(f"with tty, command and env must have less than {_MAX_TERMINAL_SCRIPT_BYTES} bytes")
     program = container.shell or wrapper.SHELLS[0]
     words = [program, "-c", script.decode("utf-8", "replace")]
     async with AsyncExitStack() as connection:
         socket = await container.exec(connection, words, stdin=wrapped.command.stdin, tty=True)
-        return Shell(container.place, program, socket, connection.pop_all())
+        return Shell(container.key, program, socket, connection.pop_all())
 
 
 async def _collect_output(process: AsyncProcess, printed: dict[str, bytearray], max_bytes: int) -> None:
     """Add a command's output to its stream in `printed`. Raises OutputTooLarge beyond `max_bytes`."""
-    left = max_bytes
+    remaining_bytes = max_bytes
     async for chunk in process:
-        if len(chunk.data) > left:
-            printed[chunk.stream].extend(chunk.data[: int(left)])
+        if len(chunk.data) > remaining_bytes:
+            printed[chunk.stream].extend(chunk.data[: int(remaining_bytes)])
             raise OutputTooLarge(
                 f"{process.command[0]} printed more than {max_bytes} bytes; "
                 "raise max_output_bytes, or read it in pieces with process()"
             )
         printed[chunk.stream].extend(chunk.data)
-        left -= len(chunk.data)
+        remaining_bytes -= len(chunk.data)
 
 
-async def _collect_ends(process: AsyncProcess, printed: dict[str, bytearray], max_bytes: int) -> None:
-    """Keep the last `max_bytes` of each stream in `printed`, without the rest of a UTF-8 character that was cut."""
+async def _collect_tails(process: AsyncProcess, printed: dict[str, bytearray], max_bytes: int) -> None:
+    """Keep the last `max_bytes` of each stream in `printed`."""
     async for chunk in process:
         output = printed[chunk.stream]
         output.extend(chunk.data)
         if len(output) > max_bytes:
-            del output[: len(output) - int(max_bytes)]
-            output[:3] = output[:3].lstrip(_CONTINUATION_BYTES)
+            excess_bytes = len(output) - int(max_bytes)
+            del output[:excess_bytes]
+            # The cut may have split a UTF-8 character, which leaves up to three of its bytes.
+            output[:3] = output[:3].lstrip(_UTF8_CONTINUATION_BYTES)
 
 
 @asynccontextmanager

@@ -38,7 +38,12 @@ def done(key: str) -> bytes:
 
 
 def printf_format(content: bytes, needs_escape: re.Pattern[bytes]) -> str:
-    return needs_escape.sub(lambda match: b"\\%03o" % match[0][0], content).decode()
+    """Return a format string for which the shell's printf prints `content`."""
+    return needs_escape.sub(_octal_escape, content).decode()
+
+
+def _octal_escape(match: re.Match[bytes]) -> bytes:
+    return b"\\%03o" % ord(match[0])
 
 
 def _line(key: str, text: str) -> bytes:

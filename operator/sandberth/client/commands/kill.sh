@@ -50,7 +50,7 @@ sb_stop_all() {
   while [ -n "$found_more" ] && [ $((passes += 1)) -le 20 ]; do sb_signal_all STOP; done
 }
 
-# Sets $state to that of the process $1, which is Z also if it is gone.
+# Sets $state to that of the process $1, or to Z if it is gone.
 sb_read_state() {
   stat=
   while IFS= read -r line; do stat=$line; done </proc/$1/stat

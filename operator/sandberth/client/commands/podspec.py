@@ -17,15 +17,18 @@ class MemorySetup(NamedTuple):
 
 
 def pod_spec_of(sandbox: Mapping[str, Any], container: str) -> PodSpec:
-    """Return what a Sandbox says about its Pod, for a user who may not read Pods."""
+    """Approximate the Pod's spec from its Sandbox, for a user who may not read Pods."""
     spec = sandbox.get("spec") or {}
     sizes = spec.get("resources") or {}
-    disk = {"ephemeral-storage": sizes["ephemeralStorage"]} if "ephemeralStorage" in sizes else {}
+    disk_limit = {"ephemeral-storage": sizes["ephemeralStorage"]} if "ephemeralStorage" in sizes else {}
     if "podTemplate" in spec:
         template = spec["podTemplate"]["spec"]
-        return {**template, "containers": [*template["containers"], {"resources": {"limits": disk}}]}
-    reserved = sizes.get("memory", 0)
-    resources = {"requests": {"memory": reserved}, "limits": disk | {"memory": sizes.get("memoryLimit", reserved)}}
+        # A disk limit counts whichever container has it, so a nameless extra one can carry the Sandbox's.
+        extra_container = {"resources": {"limits": disk_limit}}
+        return {**template, "containers": [*template["containers"], extra_container]}
+    reserved_memory = sizes.get("memory", 0)
+    memory_limit = sizes.get("memoryLimit", reserved_memory)
+    resources = {"requests": {"memory": reserved_memory}, "limits": disk_limit | {"memory": memory_limit}}
     return {
         "runtimeClassName": spec.get("runtimeClassName"),
         "containers": [{"name": container, "resources": resources}],
@@ -33,20 +36,26 @@ def pod_spec_of(sandbox: Mapping[str, Any], container: str) -> PodSpec:
 
 
 def containers_of(pod_spec: PodSpec) -> list[Mapping[str, Any]]:
-    return [*(pod_spec.get("containers") or ()), *(pod_spec.get("initContainers") or ())]
+    containers = pod_spec.get("containers") or ()
+    init_containers = pod_spec.get("initContainers") or ()
+    return [*containers, *init_containers]
 
 
 def container_of(pod_spec: PodSpec, name: str) -> Mapping[str, Any]:
     return next((each for each in containers_of(pod_spec) if each.get("name") == name), {})
 
 
-def amounts_of(holder: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
+def amounts_of(container_or_pod: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
     """Return the "requests" or "limits" of a container or a Pod."""
-    return (holder.get("resources") or {}).get(kind) or {}
+    resources = container_or_pod.get("resources") or {}
+    return resources.get(kind) or {}
 
 
 def memory_setup(pod_spec: PodSpec, name: str) -> MemorySetup:
     container = container_of(pod_spec, name)
-    limit = whole_bytes(amounts_of(container, "limits").get("memory", 0))
-    reserved = whole_bytes(amounts_of(container, "requests").get("memory", limit))
-    return MemorySetup(is_overcommitted=limit > 2 * reserved, has_pod_limit="memory" in amounts_of(pod_spec, "limits"))
+    limit_bytes = whole_bytes(amounts_of(container, "limits").get("memory", 0))
+    reserved_bytes = whole_bytes(amounts_of(container, "requests").get("memory", limit_bytes))
+    return MemorySetup(
+        is_overcommitted=limit_bytes > 2 * reserved_bytes,
+        has_pod_limit="memory" in amounts_of(pod_spec, "limits"),
+    )

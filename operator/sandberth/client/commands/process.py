@@ -39,7 +39,7 @@ class AsyncProcess:
         self.out_of_memory: OutOfMemory | None = None  # As in `ExecResult`.
         self._socket = socket
         self._unread: deque[Chunk] = deque()
-        self._reading = asyncio.Lock()
+        self._read_lock = asyncio.Lock()
         self._is_over = False
         self._error: ExecError | None = None
 
@@ -65,8 +65,8 @@ class AsyncProcess:
     async def write(self, data: bytes | str) -> None:
         """Send input. The command must have been started with `stdin=True`.
 
-        This blocks while the command reads nothing, as one does whose own output is unread. So for more than about
-        100 kB, read the output from another task or thread meanwhile.
+        This blocks while the command is not reading, and a command stops reading if nobody reads its output. To send
+        more than about 100 kB, read the output from another task or thread at the same time.
         """
         for message in channels.input_messages(bytes_of("data", data)):
             await self._send(message)
@@ -102,12 +102,13 @@ class AsyncProcess:
 
     async def _read_until(self, is_enough: Callable[[], bool]) -> None:
         while not self._is_over and not is_enough():
-            async with self._reading:
+            async with self._read_lock:
                 if not self._is_over and not is_enough():  # Another task may have read meanwhile.
                     await self._read()
 
     async def _read(self) -> None:
-        await self._handle(await self._socket.receive())
+        message = await self._socket.receive()
+        await self._handle(message)
 
     async def _handle(self, message: aiohttp.WSMessage) -> None:
         if message.type is not aiohttp.WSMsgType.BINARY:

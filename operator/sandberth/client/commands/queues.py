@@ -20,36 +20,43 @@ class CommandQueue:
         self._last_release_at = 0.0
 
     @asynccontextmanager
-    async def slot(self, program: str, patience_seconds: float) -> AsyncIterator[None]:
-        """Wait for a turn. Raises ExecError if no other command ends for `patience_seconds`."""
+    async def slot(self, program: str, max_stall_seconds: float) -> AsyncIterator[None]:
+        """Wait for a turn. Raises ExecError if no other command ends for `max_stall_seconds`."""
         loop = asyncio.get_running_loop()
-        began_at = loop.time()
-        timer: asyncio.TimerHandle
-
-        def check_progress() -> None:
-            nonlocal timer
-            due = max(began_at, self._last_release_at) + patience_seconds
-            if due > loop.time():
-                timer = loop.call_at(due, check_progress)
-            else:
-                limit.reschedule(loop.time())
-
-        timer = loop.call_later(patience_seconds, check_progress)
         try:
-            async with asyncio.timeout(None) as limit:
-                await self._slots.acquire()
+            await self._acquire(max_stall_seconds)
         except TimeoutError:
             raise ExecError(
                 f"{program} did not start: {self._limit} other commands have been running in the Sandbox for "
-                f"{patience_seconds:g} s; raise the client's commands_at_once, or start long commands with process()"
+                f"{max_stall_seconds:g} s; raise the client's commands_at_once, or start long commands with process()"
             ) from None
-        finally:
-            timer.cancel()
         try:
             yield
         finally:
             self._last_release_at = loop.time()
             self._slots.release()
+
+    async def _acquire(self, max_stall_seconds: float) -> None:
+        """Take a slot. Raises TimeoutError at a deadline that is extended whenever a slot is released."""
+        loop = asyncio.get_running_loop()
+        began_at = loop.time()
+        timeout = asyncio.timeout(None)
+        timer: asyncio.TimerHandle
+
+        def check_progress() -> None:
+            nonlocal timer
+            deadline = max(began_at, self._last_release_at) + max_stall_seconds
+            if deadline > loop.time():
+                timer = loop.call_at(deadline, check_progress)
+            else:
+                timeout.reschedule(loop.time())
+
+        timer = loop.call_later(max_stall_seconds, check_progress)
+        try:
+            async with timeout:
+                await self._slots.acquire()
+        finally:
+            timer.cancel()
 
 
 class CommandQueues:

@@ -7,12 +7,13 @@ from sandberth.client.commands.process import OutOfMemory
 
 # The byte is rare in text, so the client seldom has to hold output back to check for a report.
 _SEPARATOR = b"\x1e"
+# A report is the separator, the token, and then one of these three forms.
 _REPORT = re.compile(
     rb"(?:start (?P<wrapper_pid>\d{1,10}) (?P<pid>\d{1,10}) (?P<started>\d{1,12}(?:\.\d\d)?)"
     rb"|end (?P<code>\d{1,3}) (?P<ended>\d{1,12}(?:\.\d\d)?) (?P<shell>next|last)(?P<memory> node| unsure)?"
     rb"|pulse)\x1e"
 )
-_CAUSES: dict[bytes, OutOfMemory] = {b" node": "node", b" unsure": "sandbox-or-node"}
+_OUT_OF_MEMORY_CAUSES: dict[bytes, OutOfMemory] = {b" node": "node", b" unsure": "sandbox-or-node"}
 _MAX_REPORT_BYTES = 45
 _MAX_MESSAGE_BYTES = 2_000
 
@@ -26,7 +27,7 @@ class Start(NamedTuple):
 class End(NamedTuple):
     exit_code: int
     uptime_seconds: float
-    takes_next: bool  # Whether the shell can run another command.
+    is_shell_reusable: bool
     out_of_memory: OutOfMemory | None = None
 
 
@@ -52,25 +53,41 @@ class StreamReader:
                 self.before_start = (self.before_start + data[:position])[:_MAX_MESSAGE_BYTES]
             else:
                 output += data[:position]
-            report = _REPORT.match(data, position + len(self._prefix)) if position < len(data) else None
+            report = _REPORT.match(data, position + len(self._prefix))
             if report is None:
                 self._held_back = data[position:]
                 break
-            if report["pid"]:
-                self.start = Start(int(report["wrapper_pid"]), int(report["pid"]), float(report["started"]))
-            elif report["code"]:
-                takes_next = report["shell"] == b"next"
-                self.end = End(int(report["code"]), float(report["ended"]), takes_next, _CAUSES.get(report["memory"]))
+            self._record(report)
             data = data[report.end() :]
         return output
+
+    def _record(self, report: re.Match[bytes]) -> None:
+        """Store a start or an end report. A pulse only keeps the connection alive."""
+        if report["pid"]:
+            self.start = Start(
+                wrapper_pid=int(report["wrapper_pid"]),
+                pid=int(report["pid"]),
+                uptime_seconds=float(report["started"]),
+            )
+        elif report["code"]:
+            self.end = End(
+                exit_code=int(report["code"]),
+                uptime_seconds=float(report["ended"]),
+                is_shell_reusable=report["shell"] == b"next",
+                out_of_memory=_OUT_OF_MEMORY_CAUSES.get(report["memory"]),
+            )
 
     def _report_position(self, data: bytes) -> int:
         """Return the position of the first complete or incomplete report, or the length of `data`."""
         start = data.find(self._prefix)
         while start >= 0:
-            rest = start + len(self._prefix)
-            if _REPORT.match(data, rest) or len(data) - rest < _MAX_REPORT_BYTES:
+            after_prefix = start + len(self._prefix)
+            may_be_incomplete = len(data) - after_prefix < _MAX_REPORT_BYTES
+            if may_be_incomplete or _REPORT.match(data, after_prefix):
                 return start
-            start = data.find(self._prefix, rest)
+            start = data.find(self._prefix, after_prefix)
+        # The data may also end in the middle of a prefix.
         start = data.rfind(_SEPARATOR, -len(self._prefix))
-        return start if start >= 0 and self._prefix.startswith(data[start:]) else len(data)
+        if start >= 0 and self._prefix.startswith(data[start:]):
+            return start
+        return len(data)

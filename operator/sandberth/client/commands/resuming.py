@@ -1,7 +1,7 @@
-"""A command that goes on after a lost connection, because the wrapper stores its output (`store.sh`).
+"""A command that keeps running after a lost connection, because the wrapper stores its output (`store.sh`).
 
-The files hold the same bytes as the connection would have carried. So a new shell, the follower, sends them from where
-the client has got to, and the client reads on as if nothing had happened. A follower can be lost and replaced too.
+The files hold the same bytes as the connection would have carried. So a new shell, the follower, sends the bytes that
+the client lacks, and the client keeps reading as if nothing had happened. A follower can be lost and replaced too.
 """
 
 from collections import Counter
@@ -20,9 +20,9 @@ from sandberth.client.commands.wrapper import Wrapper
 from sandberth.client.errors import ExecError, ExecInterrupted
 from sandberth.core.errors import SandberthError
 
-RETURN_SECONDS = 120.0
-_LAST_TRY_SECONDS = 10.0
-_MAX_FRUITLESS_FOLLOWERS = 2  # Kubernetes can drop the last output of one.
+RECONNECT_SECONDS = 120.0
+_LAST_KILL_SECONDS = 10.0  # How long to try to kill a command after reconnecting has failed.
+_MAX_FAILED_FOLLOWERS = 2  # One failure proves nothing, because Kubernetes can drop a follower's last output.
 
 
 class Withdrawn(ExecInterrupted):
@@ -32,21 +32,26 @@ class Withdrawn(ExecInterrupted):
 class ResumableProcess(WrappedProcess):
     def __init__(self, shell: Shell, wrapped: Wrapper, container: Container) -> None:
         super().__init__(shell, wrapped, replace(container, retries_refusals=True))
-        self._patience_seconds = RETURN_SECONDS
+        self._timeout_kill_seconds = RECONNECT_SECONDS
         self._received_bytes: Counter[Stream] = Counter()
         self._follower: Shell | None = None
-        self._first_symptom = ""
-        self._fruitless_followers = 0
+        self._first_symptom = ""  # Describes the first lost connection, and is empty until then.
+        self._failed_followers = 0  # Counted since the last output.
 
     async def start(self) -> None:
         """Start the command as `WrappedProcess` does. Also raises Withdrawn."""
         await super().start()
-        if self._first_symptom and not self._has_sent_all_input and not self._is_over:
+        # A follower carries only output, so the remaining input could never be sent.
+        if self._has_lost_connection and not self._has_sent_all_input and not self._is_over:
             await self._interrupt(self._first_symptom)
 
     @property
     def has_left_shell_idle(self) -> bool:
-        return not self._first_symptom and super().has_left_shell_idle
+        return not self._has_lost_connection and super().has_left_shell_idle
+
+    @property
+    def _has_lost_connection(self) -> bool:
+        return bool(self._first_symptom)
 
     async def abandon(self) -> None:
         try:
@@ -57,44 +62,52 @@ class ResumableProcess(WrappedProcess):
 
     async def _handle_output(self, chunk: Chunk) -> None:
         self._received_bytes[chunk.stream] += len(chunk.data)
-        self._fruitless_followers = 0
+        self._failed_followers = 0
         await super()._handle_output(chunk)
 
     async def _handle_status(self, content: bytes) -> None:
         exit_code = 0  # That is also what a restarting kubelet reports.
         with suppress(ExecError):
             exit_code = channels.exit_code_of(content)
-        if self._follower is not None and exit_code == wrapper.WITHDRAWN:
-            await self._container.run_script(wrapper.releasing(self._preparation))
-            self._fail(Withdrawn.with_fate(self._first_symptom, killed=True))
-        if self._follower is not None and exit_code:
-            self._fruitless_followers += 1
+        if self._follower is not None:
+            if exit_code == wrapper.WITHDRAWN:
+                await self._remove_stored_output()
+                self._fail(Withdrawn.with_fate(self._first_symptom, killed=True))
+            if exit_code != 0:
+                self._failed_followers += 1
         await super()._handle_status(content)
 
     async def _handle_break(self, symptom: str) -> None:
         await self._raise_if_timed_out()
         self._first_symptom = self._first_symptom or symptom
-        if self._start is not None and not self._has_sent_all_input:
+        if self._start_report is not None and not self._has_sent_all_input:
             await self._interrupt(self._first_symptom)
-        if self._fruitless_followers >= _MAX_FRUITLESS_FOLLOWERS:
+        if self._failed_followers >= _MAX_FAILED_FOLLOWERS:
             await self._interrupt(f"{self._first_symptom}, and no result was stored")
         try:
             await self._follow()
         except SandberthError as error:
-            self._kill_seconds = _LAST_TRY_SECONDS
+            self._kill_seconds = _LAST_KILL_SECONDS
             await self._interrupt(f"{self._first_symptom}, and the client could not get back to it ({error})")
 
     async def _follow(self) -> None:
-        await (self._follower or self._shell).connection.aclose()
-        idle = Wrapper(Command(("true",), self._container.name))
-        self._follower = await self._container.open_shell(idle, RETURN_SECONDS)
+        lost_shell = self._follower or self._shell
+        await lost_shell.connection.aclose()
+        # Opening a shell needs a command to prepare for, but this one is never run.
+        placeholder = Wrapper(Command(("true",), self._container.name))
+        self._follower = await self._container.open_shell(placeholder, RECONNECT_SECONDS)
         self._socket = self._follower.socket
-        received = self._received_bytes
-        await self._follower.send(wrapper.following(self._preparation, received["stdout"], received["stderr"]))
+        script = wrapper.follow_script(
+            self._preparation, self._received_bytes["stdout"], self._received_bytes["stderr"]
+        )
+        await self._follower.send(script)
         self._socket.confirm_sent()
 
     async def _release(self, end: End) -> None:
         if self._follower is None:
             await super()._release(end)
         else:
-            await self._container.run_script(wrapper.releasing(self._preparation))
+            await self._remove_stored_output()
+
+    async def _remove_stored_output(self) -> None:
+        await self._container.run_script(wrapper.release_script(self._preparation))

@@ -72,7 +72,7 @@ sb_has_kept_its_limit() {
   [ $sb_peak -lt $((sb_limit / 10 * 9 - 8 * 1024 * 1024)) ]
 }
 
-# Sets $sb_memory to the last part of the end report, and tells a command that was killed itself.
+# Sets $sb_memory to the last part of the end report, and prints an explanation if the command itself was killed.
 sb_explain_memory_kills() {
   sb_memory=
   sb_count_oom_kills
@@ -87,7 +87,7 @@ sb_explain_memory_kills() {
   [ $sb_code != 137 ] || echo "sandberth: the command was killed because $1" >&6
 }
 
-# Exits if a relay was killed. The client would otherwise wait for the end report in vain.
+# Exits if a relay was killed. The client would otherwise wait for an end report that never comes.
 sb_close_output() {
   exec 4>&- 6>&-
   for sb_relay in $sb_relays; do wait $sb_relay || exit; done

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import aiohttp
 
 from sandberth.client import channels
-from sandberth.client.commands.process import STREAMS
+from sandberth.client.channels import Channel
 from sandberth.client.commands.wrapper import Preparation, Wrapper
 from sandberth.client.errors import ExecError
 from sandberth.kube.api.websocket import PingingWebSocket
@@ -25,10 +25,11 @@ MAX_AGE_SECONDS = 120.0
 _MAX_IDLE_SHELLS = 256  # Each takes a file descriptor, and a process often has only 1,024.
 _ANSWER_SECONDS = 2.0
 _MAX_ANSWER_BYTES = 2_000
-_SWITCH = dict.fromkeys(("", "1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
+_TRUE_WORDS = frozenset({"1", "true", "yes", "on"})
+_FALSE_WORDS = frozenset({"0", "false", "no", "off"})
 
 
-class Place(NamedTuple):
+class ContainerKey(NamedTuple):
     """Identifies the container of a shell."""
 
     sandbox_uid: str
@@ -44,7 +45,7 @@ class NoAnswer(ExecError):  # noqa: N818
 class Shell:
     """A `sh` that reads commands from `socket`. Closing `connection` ends it."""
 
-    place: Place
+    container_key: ContainerKey
     program: str
     socket: PingingWebSocket
     connection: AsyncExitStack
@@ -59,22 +60,29 @@ class Shell:
 
     async def prepare(self, wrapped: Wrapper) -> None:
         """Wait until the shell is ready for a command. Raises NoAnswer."""
-        await self.send(wrapped.preparing(is_first=not self.preparation.pid))
-        printed = dict.fromkeys(STREAMS, b"")
-        while (message := await self.socket.receive()).type is aiohttp.WSMsgType.BINARY:
+        is_new = self.preparation.pid == 0
+        await self.send(wrapped.preparing(is_first=is_new))
+        stdout = b""
+        stderr = b""
+        while True:
+            message = await self.socket.receive()
+            if message.type is not aiohttp.WSMsgType.BINARY:
+                raise NoAnswer("the connection broke")
             channel = message.data[0]
             content = message.data[1:]
-            if channel == channels.Channel.ERROR and content:
-                output = b"".join(printed.values()).decode("utf-8", "replace")
+            if channel == Channel.STDOUT:
+                stdout = (stdout + content)[-_MAX_ANSWER_BYTES:]
+            elif channel == Channel.STDERR:
+                stderr = (stderr + content)[-_MAX_ANSWER_BYTES:]
+            elif channel == Channel.ERROR and content:
+                output = (stdout + stderr).decode("utf-8", "replace")
                 raise NoAnswer(f"{channels.cause_in(content)} {output}".strip())
-            if channel in printed:
-                printed[channel] = (printed[channel] + content)[-_MAX_ANSWER_BYTES:]
-                on_stdout, on_stderr = map(wrapped.preparation_in, printed.values())
-                if on_stdout and on_stderr:
-                    self.preparation = on_stdout
-                    self.socket.confirm_sent()
-                    return
-        raise NoAnswer("the connection broke")
+            # The shell answers on both streams.
+            preparation = wrapped.parse_preparation(stdout)
+            if preparation is not None and wrapped.parse_preparation(stderr) is not None:
+                self.preparation = preparation
+                self.socket.confirm_sent()
+                return
 
 
 class IdleShells:
@@ -87,34 +95,44 @@ class IdleShells:
 
     def keep(self, shell: Shell) -> None:
         loop = asyncio.get_running_loop()
-        until = min(loop.time() + IDLE_SECONDS, shell.opened_at + MAX_AGE_SECONDS)
-        self._timers[shell] = loop.call_at(until, self._discard, shell)
+        expires_at = min(loop.time() + IDLE_SECONDS, shell.opened_at + MAX_AGE_SECONDS)
+        self._timers[shell] = loop.call_at(expires_at, self._discard, shell)
         if len(self._timers) > _MAX_IDLE_SHELLS:
-            self._discard(next(iter(self._timers)))
+            longest_idle = next(iter(self._timers))
+            self._discard(longest_idle)
 
-    async def take(self, place: Place, wrapped: Wrapper) -> Shell | None:
+    async def take(self, container_key: ContainerKey, wrapped: Wrapper) -> Shell | None:
         """Return a shell that is ready for the command, or None. The newest comes first, so that spare ones expire."""
-        while shell := next((each for each in reversed(self._timers) if each.place == place), None):
+        while shell := self._newest_in(container_key):
             timer = self._timers.pop(shell)
             timer.cancel()
-            try:
-                if asyncio.get_running_loop().time() < timer.when():
-                    async with asyncio.timeout(_ANSWER_SECONDS):
-                        await shell.prepare(wrapped)
-                    return shell
-            except NoAnswer:
-                pass
-            except TimeoutError:
-                self.discard(place.sandbox_uid)  # The others would probably take as long.
-            except asyncio.CancelledError:
-                self._discard(shell)
-                raise
+            has_expired = asyncio.get_running_loop().time() >= timer.when()
+            if not has_expired and await self._try_to_prepare(shell, wrapped):
+                return shell
             self._discard(shell)
         return None
 
+    def _newest_in(self, container_key: ContainerKey) -> Shell | None:
+        return next((shell for shell in reversed(self._timers) if shell.container_key == container_key), None)
+
+    async def _try_to_prepare(self, shell: Shell, wrapped: Wrapper) -> bool:
+        try:
+            async with asyncio.timeout(_ANSWER_SECONDS):
+                await shell.prepare(wrapped)
+        except NoAnswer:
+            return False
+        except TimeoutError:
+            self.discard(shell.container_key.sandbox_uid)  # The Sandbox's other shells would probably time out too.
+            return False
+        except asyncio.CancelledError:
+            self._discard(shell)
+            raise
+        return True
+
     def discard(self, sandbox_uid: str) -> None:
         """Begin to close the idle shells of a Sandbox."""
-        for shell in [each for each in self._timers if each.place.sandbox_uid == sandbox_uid]:
+        shells = [shell for shell in self._timers if shell.container_key.sandbox_uid == sandbox_uid]
+        for shell in shells:
             self._discard(shell)
 
     async def close(self) -> None:
@@ -132,6 +150,9 @@ class IdleShells:
 
 def _reuse_from_environment() -> bool:
     text = os.environ.get(REUSE_VARIABLE, "")
-    if (reuse := _SWITCH.get(text.strip().lower())) is None:
-        raise ValueError(f"{REUSE_VARIABLE} must be true or false, not {text!r}")
-    return reuse
+    word = text.strip().lower()
+    if not word or word in _TRUE_WORDS:
+        return True
+    if word in _FALSE_WORDS:
+        return False
+    raise ValueError(f"{REUSE_VARIABLE} must be true or false, not {text!r}")

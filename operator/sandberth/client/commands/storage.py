@@ -31,19 +31,25 @@ def _disk_limits(pod_spec: PodSpec) -> Iterator[int]:
 def _is_on_a_large_disk(place: str, pod_spec: PodSpec, container: str) -> bool:
     volume = _volume_at(place, pod_spec, container)
     if volume is None:
-        # gVisor keeps /tmp in memory.
-        return place != "/tmp" or not GVISOR_CLASS.search(pod_spec.get("runtimeClassName") or "")  # noqa: S108
+        if place != "/tmp":  # noqa: S108
+            return True
+        runtime_class = pod_spec.get("runtimeClassName") or ""
+        return not GVISOR_CLASS.search(runtime_class)  # gVisor keeps /tmp in memory.
     if "emptyDir" not in volume:
         return False
-    settings = volume["emptyDir"] or {}
-    size = whole_bytes(settings.get("sizeLimit") or _MIN_DISK_BYTES)
-    return not settings.get("medium") and size >= _MIN_DISK_BYTES
+    empty_dir = volume["emptyDir"] or {}
+    size_limit = empty_dir.get("sizeLimit")
+    is_large = not size_limit or whole_bytes(size_limit) >= _MIN_DISK_BYTES
+    is_on_disk = not empty_dir.get("medium")
+    return is_on_disk and is_large
 
 
 def _volume_at(place: str, pod_spec: PodSpec, container: str) -> Mapping[str, Any] | None:
-    own = container_of(pod_spec, container)
-    mounts = [each for each in own.get("volumeMounts") or () if PurePosixPath(place).is_relative_to(each["mountPath"])]
-    if not mounts:
+    """Return the volume that holds a folder: None for the container's root file system, and {} for an unknown one."""
+    mounts = container_of(pod_spec, container).get("volumeMounts") or ()
+    enclosing = [mount for mount in mounts if PurePosixPath(place).is_relative_to(mount["mountPath"])]
+    if not enclosing:
         return None
-    innermost = max(mounts, key=lambda mount: len(mount["mountPath"]))
-    return next((each for each in pod_spec.get("volumes") or () if each["name"] == innermost["name"]), {})
+    innermost = max(enclosing, key=lambda mount: len(mount["mountPath"]))
+    volumes = pod_spec.get("volumes") or ()
+    return next((volume for volume in volumes if volume["name"] == innermost["name"]), {})

@@ -25,16 +25,16 @@ from sandberth.kube.api.websocket import PingingWebSocket
 # The exit codes for SIGKILL and SIGTERM. They may mean that the whole container has ended, not only the command.
 _SIGNAL_EXIT_CODES = frozenset({137, 143})
 _LATE_START_SECONDS = 5.0
-_GOODBYE_SECONDS = 2.0
+_RELEASE_SECONDS = 2.0
 _SLOW_WRITE_SECONDS = 1.0
 _MAX_CHUNKS_READ_AHEAD = 8
 
 
 class SupervisedProcess(AsyncProcess):
-    """A command whose end is checked against the state of its container. By itself, it runs without a shell."""
+    """A command whose end is checked against the state of its container. This base class needs no shell."""
 
     def __init__(self, socket: PingingWebSocket, command: Command, container: Container) -> None:
-        super().__init__(socket, command.shown)
+        super().__init__(socket, command.display_words)
         self._container = container
         self._timer = Timer(command.timeout_seconds, self._expire)
         self.takes_input = command.stdin
@@ -54,8 +54,11 @@ class SupervisedProcess(AsyncProcess):
         return await self._timeout_error(killed=False)
 
     async def _timeout_error(self, *, killed: bool) -> ExecTimeout | SandboxEnded:
-        ended = None if killed else await self._container.ending(self.command[0], wait=False)
-        return ended or ExecTimeout(self.command, self._timer.seconds or 0.0, killed=killed)
+        if not killed:
+            ended = await self._container.ended_error(self.command[0], wait=False)
+            if ended is not None:
+                return ended
+        return ExecTimeout(self.command, self._timer.seconds or 0.0, killed=killed)
 
     async def _read(self) -> None:
         async with self._timer.limit(self._fail):
@@ -84,7 +87,7 @@ class SupervisedProcess(AsyncProcess):
         killed = await self.kill()
         # If the command could be killed, its container is still running, so do not wait for the container's status to
         # show an exit.
-        ended = await self._container.ending(self.command[0], wait=not killed)
+        ended = await self._container.ended_error(self.command[0], wait=not killed)
         self._fail(ended or ExecInterrupted.with_fate(symptom, killed=killed))
 
 
@@ -98,9 +101,10 @@ class WrappedProcess(SupervisedProcess):
         self._has_sent_all_input = not wrapped.streams_input
         streams: tuple[Stream, ...] = ("stdout",) if wrapped.command.tty else ("stdout", "stderr")
         self._readers = {stream: StreamReader(wrapped.token) for stream in streams}
-        self._killing: asyncio.Task[bytes] | None = None
+        self._kill_task: asyncio.Task[bytes] | None = None
+        # How long the kill script may take to get through: for `kill`, and when the command has timed out.
         self._kill_seconds = SCRIPT_SECONDS
-        self._patience_seconds = SCRIPT_SECONDS  # How long the kill for a timeout may take to get through.
+        self._timeout_kill_seconds = SCRIPT_SECONDS
 
     async def start(self) -> None:
         """Send the command, and wait until it has started. Its timeout counts from then.
@@ -111,11 +115,11 @@ class WrappedProcess(SupervisedProcess):
         try:
             if not self._wrapper.command.tty:
                 async with asyncio.timeout(seconds):
-                    await self._shell.send(self._wrapper.running(self._shell.preparation))
+                    await self._shell.send(self._wrapper.command_script(self._shell.preparation))
             await self._read_until_start(seconds)
         except TimeoutError:
             await self._handle_break(f"the node did not start {self.command[0]} within {seconds:g} s")
-            await self._read_until(lambda: self._start is not None)
+            await self._read_until(lambda: self._start_report is not None)
         self._socket.confirm_sent()
         self._socket.has_pulse = self._sends_frames
         if not self._is_over:
@@ -124,8 +128,10 @@ class WrappedProcess(SupervisedProcess):
     @property
     def has_left_shell_idle(self) -> bool:
         """Whether the command has ended by itself, and its shell can run another."""
-        has_met_a_kill = self._killing is not None or self._timer.has_expired
-        return self.exit_code is not None and not has_met_a_kill and self._end is not None and self._end.takes_next
+        if self._kill_task is not None or self._timer.has_expired:
+            return False  # The kill script may still hit the shell.
+        end = self._end_report
+        return self.exit_code is not None and end is not None and end.is_shell_reusable
 
     async def abandon(self) -> None:
         """Kill the command unless it has ended."""
@@ -141,10 +147,12 @@ class WrappedProcess(SupervisedProcess):
 
     async def kill(self) -> bool:
         """Kill the command and all that it started, once. Return whether that is confirmed."""
-        if self._killing is None:
-            script = self._wrapper.killing(self._preparation)
-            self._killing = asyncio.create_task(self._container.run_script(script, self._kill_seconds))
-        return await asyncio.shield(self._killing) == wrapper.DONE and bool(self._preparation.pid)
+        if self._kill_task is None:
+            script = self._wrapper.kill_script(self._preparation)
+            self._kill_task = asyncio.create_task(self._container.run_script(script, self._kill_seconds))
+        answer = await asyncio.shield(self._kill_task)
+        # Without the wrapper's process ID, the script may have missed a command that was just starting.
+        return answer == wrapper.DONE and self._preparation.pid != 0
 
     async def write(self, data: bytes | str) -> None:
         if not self._sends_frames:
@@ -155,7 +163,7 @@ class WrappedProcess(SupervisedProcess):
         try:
             for frame in frames.of_input(self._wrapper.frame_key, content):
                 await self._send(frame)
-                await asyncio.sleep(0)  # asyncio learns of a lost connection only between two steps.
+                await asyncio.sleep(0)  # Yield to the event loop, so that it can notice a lost connection.
         finally:
             await cancel(reading)
 
@@ -171,91 +179,100 @@ class WrappedProcess(SupervisedProcess):
         self._has_sent_all_input = True
 
     async def _read_during_a_slow_write(self) -> None:
-        """Only a reader notices that the connection has fallen silent."""
+        """Read ahead, because only a read detects that the connection has gone silent."""
         await asyncio.sleep(_SLOW_WRITE_SECONDS)
         await self._read_until(lambda: len(self._unread) >= _MAX_CHUNKS_READ_AHEAD)
 
     @property
-    def _start(self) -> Start | None:
-        return next((reader.start for reader in self._readers.values() if reader.start is not None), None)
+    def _start_report(self) -> Start | None:
+        """The start report, once it has arrived on any stream."""
+        for reader in self._readers.values():
+            if reader.start is not None:
+                return reader.start
+        return None
 
     @property
-    def _end(self) -> End | None:
+    def _end_report(self) -> End | None:
         """The end report, once it has arrived on all streams."""
         ends = [reader.end for reader in self._readers.values()]
         return None if None in ends else ends[0]
 
     @property
     def _preparation(self) -> Preparation:
-        """With a terminal, only the start report tells the wrapper's process ID."""
-        if self._start is None:
+        """The shell's preparation. With a terminal, the wrapper's process ID comes only from the start report."""
+        if self._start_report is None:
             return self._shell.preparation
-        return self._shell.preparation._replace(pid=self._start.wrapper_pid)
+        return self._shell.preparation._replace(pid=self._start_report.wrapper_pid)
 
     async def _read_until_start(self, seconds: float) -> None:
-        while self._start is None:
-            await self._handle(await self._socket.receive(seconds))
+        while self._start_report is None:
+            message = await self._socket.receive(seconds)
+            await self._handle(message)
 
     async def _expire(self) -> ExecError | None:
-        if self._end is not None or self._start is None:
+        if self._end_report is not None or self._start_report is None:
             return None
-        script = self._wrapper.killing(self._preparation, is_timeout=True, pid=self._start.pid)
-        answer = await self._container.run_script(script, self._patience_seconds)
+        script = self._wrapper.kill_script(self._preparation, is_timeout=True, pid=self._start_report.pid)
+        answer = await self._container.run_script(script, self._timeout_kill_seconds)
         if answer == wrapper.HAS_ENDED:
             return None
         return await self._timeout_error(killed=answer == wrapper.DONE)
 
     async def _send(self, message: bytes) -> None:
-        if self._is_over or self._end is not None:
+        if self._is_over or self._end_report is not None:
             raise self._error or ExecInterrupted(f"{self.command[0]} has ended and takes no more input")
         if self.takes_input or self._wrapper.command.tty:
             await super()._send(message)
 
     async def _read(self) -> None:
-        if self._end is None:
+        if self._end_report is None:
             await super()._read()
         else:  # The read that got the end report was cancelled.
-            await self._finish_as_reported(self._end)
+            await self._finish_as_reported(self._end_report)
 
     async def _handle_output(self, chunk: Chunk) -> None:
         if data := self._readers[chunk.stream].feed(chunk.data):
             self._unread.append(Chunk(chunk.stream, data))
-        if self._end is not None:
-            await self._finish_as_reported(self._end)
+        if self._end_report is not None:
+            await self._finish_as_reported(self._end_report)
 
     async def _finish_as_reported(self, end: End) -> None:
-        if self._start is not None and self._timer.was_exceeded_by(end.uptime_seconds - self._start.uptime_seconds):
+        start = self._start_report
+        if start is not None and self._timer.was_exceeded_by(end.uptime_seconds - start.uptime_seconds):
             await self._raise_if_timed_out()
-            self._fail(await self._timeout_error(killed=await self.kill()))
+            killed = await self.kill()
+            self._fail(await self._timeout_error(killed=killed))
         await self._release(end)
-        if self._start is None:
-            self._fail(wrapper.refusal(end.exit_code, f"{self.command[0]} did not start: {self._messages()}"))
+        if self._start_report is None:
+            message = f"{self.command[0]} did not start: {self._output_before_start()}"
+            self._fail(wrapper.start_error(end.exit_code, message))
         self.out_of_memory = end.out_of_memory
         await self._finish(end.exit_code)
 
     async def _release(self, end: End) -> None:
         """Tell the wrapper that its reports have arrived, so that it can clean up."""
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
-            async with asyncio.timeout(_GOODBYE_SECONDS):
+            async with asyncio.timeout(_RELEASE_SECONDS):
                 if self._sends_frames or self._preparation.folder:
                     await self._socket.send_bytes(frames.done(self._wrapper.frame_key))
-                if not end.takes_next and self._socket.protocol == channels.V5:
+                if not end.is_shell_reusable and self._socket.protocol == channels.V5:
                     await self._socket.send_bytes(channels.end_of_input())
         self._socket.has_pulse = False
 
     async def _handle_status(self, content: bytes) -> None:
         """Explain why Kubernetes has ended the stream before the wrapper's end report."""
-        said = channels.cause_in(content)
-        if self._start is None:
-            said = f"{said} {self._messages()}".strip()
-        if not self._preparation.pid:  # The request for a terminal is the first to try the shell.
-            if channels.is_missing(self._shell.program, said):
-                self._fail(NoShell(said))
-            if "container not found" in said:
+        cause = channels.cause_in(content)
+        if self._start_report is None:
+            cause = f"{cause} {self._output_before_start()}".strip()
+        if not self._preparation.pid:  # With a terminal, no earlier request has tried the shell or the container.
+            if channels.is_missing(self._shell.program, cause):
+                self._fail(NoShell(cause))
+            if "container not found" in cause:
                 self._is_over = True
-                raise await self._container.not_running(said)
-        await self._handle_break(f"{self.command[0]} returned no exit code: {said}")
+                raise await self._container.not_running_error(cause)
+        await self._handle_break(f"{self.command[0]} returned no exit code: {cause}")
 
-    def _messages(self) -> str:
+    def _output_before_start(self) -> str:
         """Return what the shell or the container runtime printed before the command started."""
-        return b"".join(reader.before_start for reader in self._readers.values()).decode("utf-8", "replace").strip()
+        output = b"".join(reader.before_start for reader in self._readers.values())
+        return output.decode("utf-8", "replace").strip()

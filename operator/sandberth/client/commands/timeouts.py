@@ -9,7 +9,7 @@ from sandberth.client.errors import ExecError, ExecTimeout
 from sandberth.client.tasks import cancel
 
 # A caller gets this long to find a result that has already arrived, before the timeout's error is raised.
-_LAST_LOOK_SECONDS = 0.5
+_GRACE_SECONDS = 0.5
 _CLOCK_STEP_SECONDS = 0.01  # The precision of /proc/uptime.
 
 
@@ -22,12 +22,12 @@ class Timer:
         self._alarm: asyncio.TimerHandle | None = None
         self._expiry: asyncio.Task[None] | None = None
         self._error: ExecError | None = None
-        self._last_look_ends_at: float | None = None
+        self._grace_ends_at: float | None = None
         self._limits: set[asyncio.Timeout] = set()
 
     def start(self) -> None:
         if self.seconds is not None:
-            self._alarm = asyncio.get_running_loop().call_later(self.seconds, self._ring)
+            self._alarm = asyncio.get_running_loop().call_later(self.seconds, self._start_expiry)
 
     async def stop(self) -> None:
         if self._alarm is not None:
@@ -44,7 +44,7 @@ class Timer:
         return isinstance(self._error, ExecTimeout) and self._error.killed
 
     def was_exceeded_by(self, run_seconds: float) -> bool:
-        """Return whether a command that has ended by itself was too late, and only faster than the kill."""
+        """Return whether a command that ended by itself had overrun its timeout, and merely beat the kill."""
         return self.has_expired and run_seconds > (self.seconds or 0.0) + _CLOCK_STEP_SECONDS
 
     async def error(self) -> ExecError | None:
@@ -56,7 +56,8 @@ class Timer:
     @asynccontextmanager
     async def limit(self, fail: Callable[[ExecError], NoReturn]) -> AsyncIterator[None]:
         """Cancel a read or write if the command times out, and pass the error to `fail`."""
-        limit = asyncio.timeout_at(self._give_up_at())
+        self._start_grace_period_if_due()
+        limit = asyncio.timeout_at(self._grace_ends_at)
         self._limits.add(limit)
         try:
             async with limit:
@@ -68,15 +69,16 @@ class Timer:
         finally:
             self._limits.discard(limit)
 
-    def _ring(self) -> None:
-        self._expiry = asyncio.create_task(self._time_out())
+    def _start_expiry(self) -> None:
+        self._expiry = asyncio.create_task(self._run_expiry())
 
-    async def _time_out(self) -> None:
+    async def _run_expiry(self) -> None:
         self._error = await self._expire()
         for limit in self._limits:
-            limit.reschedule(self._give_up_at())
+            self._start_grace_period_if_due()
+            limit.reschedule(self._grace_ends_at)
 
-    def _give_up_at(self) -> float | None:
-        if self._error is not None and self._last_look_ends_at is None:
-            self._last_look_ends_at = asyncio.get_running_loop().time() + _LAST_LOOK_SECONDS
-        return self._last_look_ends_at
+    def _start_grace_period_if_due(self) -> None:
+        """The grace period starts with the first read or write that sees the timeout's error."""
+        if self._error is not None and self._grace_ends_at is None:
+            self._grace_ends_at = asyncio.get_running_loop().time() + _GRACE_SECONDS

@@ -1,9 +1,9 @@
 """Builds the shell scripts that run a command in a container. It does no I/O.
 
 Kubernetes cannot be trusted with the end of a command. It reports success when a kubelet restarts, drops output that a
-slow reader has not taken, waits for background processes, and has no way to kill. It also passes a broken connection
-off as the end of input. So every command runs in a wrapper, `wrapper.sh` and `reuse.sh`, which the client sends to the
-input of `sh`:
+slow reader has not taken, waits for background processes, and has no way to kill. It also presents a broken
+connection as the end of input. So every command runs in a wrapper, `wrapper.sh` and `reuse.sh`, which the client sends
+to the input of `sh`:
 
 1. The client asks the shell to prepare, and learns its process ID. Nothing has run yet, so this can be repeated.
 2. The wrapper gives the command pipes of its own, which `cat` relays to the connection. So its output cannot reach a
@@ -44,7 +44,7 @@ PROTECTED_MARK_KIB: Final = _MIN_MARK_KIB - 1  # `kill.sh` waits for such a proc
 # Input up to this size is part of the script. It fits into a pipe, and with escapes still into one argument of printf.
 _MAX_EMBEDDED_BYTES = 32_000
 _NEEDS_ESCAPE = re.compile(rb"[^\w \n.,:;=(){}/]")
-_PREPARATION = re.compile(rb" (\d{1,10}) (frames|raw) ([\w./-]*)\n")
+_PREPARATION = re.compile(rb" (?P<pid>\d{1,10}) (?P<input>frames|raw) (?P<folder>[\w./-]*)\n")
 # wrapper.sh exits with these codes if it cannot switch to the requested user or working directory.
 _WRONG_USER = 77
 _WRONG_CWD = 78
@@ -68,6 +68,7 @@ setsid=$(command -v setsid) && exec "$setsid" "$setsid" "$@"
 
 
 def _assignments(**values: object) -> str:
+    """Return shell lines that set these variables, each with the prefix sb_."""
     return "\n".join(f"sb_{name}={shlex.quote(str(value))}" for name, value in values.items())
 
 
@@ -77,13 +78,23 @@ def _as_one_command(*parts: str) -> str:
 
 
 _WRAPPER = script_of("commands/wrapper.sh")
-_KILL = _assignments(protected_mark=PROTECTED_MARK_KIB * 1024) + "\n" + script_of("commands/kill.sh")
+_KILL_SETTINGS = _assignments(protected_mark=PROTECTED_MARK_KIB * 1024)
+_KILL = _KILL_SETTINGS + "\n" + script_of("commands/kill.sh")
 _STORE_SETTINGS = _assignments(
     places=" ".join(storage.PLACES), max_stored_bytes=storage.MAX_STORED_BYTES, withdrawn=WITHDRAWN
 )
-_PARTS = [script_of(f"commands/{name}.sh") for name in ("listen", "store", "reuse")]
-_DEFINITIONS = "\n".join((_WRAPPER, _KILL, _STORE_SETTINGS, *_PARTS))
-_SHORT_SCRIPT = "PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH; exec 2>/dev/null"
+# A new shell gets these once, before its first command.
+_DEFINITIONS = "\n".join(
+    (
+        _WRAPPER,
+        _KILL,
+        _STORE_SETTINGS,
+        script_of("commands/listen.sh"),
+        script_of("commands/store.sh"),
+        script_of("commands/reuse.sh"),
+    )
+)
+_SHORT_SCRIPT_PREAMBLE = "PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH; exec 2>/dev/null"
 
 
 class Preparation(NamedTuple):
@@ -127,29 +138,27 @@ class Wrapper:
 
     def preparing(self, *, is_first: bool) -> str:
         """Return the script to which a shell answers with a line on both streams, unless it is no longer usable."""
-        arguments = [self.token, "yes" if self.streams_input else ""]
+        arguments = [self.token, _yes_if(self.streams_input)]
         if self.places:
             arguments += [self.command.cwd, *self.places]
-        return _as_one_command(_DEFINITIONS if is_first else "sb_confirm", f"sb_prepare {shlex.join(arguments)}")
+        preamble = _DEFINITIONS if is_first else "sb_confirm"
+        return _as_one_command(preamble, f"sb_prepare {shlex.join(arguments)}")
 
-    def preparation_in(self, output: bytes) -> Preparation | None:
+    def parse_preparation(self, output: bytes) -> Preparation | None:
         _, _, rest = output.partition(self.token.encode())
         answer = _PREPARATION.match(rest)
         if answer is None:
             return None
-        return Preparation(int(answer[1]), answer[2] == b"frames", answer[3].decode())
+        return Preparation(
+            pid=int(answer["pid"]), reads_frames=answer["input"] == b"frames", folder=answer["folder"].decode()
+        )
 
-    def running(self, preparation: Preparation) -> str:
+    def command_script(self, preparation: Preparation) -> str:
         """Return the script that runs the command in a shell that has prepared for it."""
-        stdin = ""
-        if self.embeds_input:
-            stdin = "embedded"
-        elif self.streams_input:
-            stdin = "frames" if preparation.reads_frames else "raw"
         embedded = self.command.input if self.embeds_input else None
         settings = _assignments(
-            streams="4 6",
-            stdin=stdin,
+            streams="4 6",  # The file descriptors of the command's stdout and stderr.
+            stdin=self._input_mode(preparation),
             input=frames.printf_format(embedded or b"", _NEEDS_ESCAPE),
             frame_key=self.frame_key,
             pulse_seconds=f"{PULSE_SECONDS:g}",
@@ -157,26 +166,35 @@ class Wrapper:
             has_pod_limit=_yes_if(self.memory.has_pod_limit),
             detaches=_yes_if(self.command.detach),
         )
-        return _as_one_command(self._description(), settings, f"sb_run {shlex.join(self._words())}")
+        run = f"sb_run {shlex.join(self._words())}"
+        return _as_one_command(self._command_variables(), settings, run)
 
-    def running_in_terminal(self) -> str:
+    def terminal_script(self) -> str:
         run = f"sb_run_in_terminal {shlex.join(self._words())}"
-        return _as_one_command(_WRAPPER, self._description(), _assignments(streams="4"), run)
+        return _as_one_command(_WRAPPER, self._command_variables(), _assignments(streams="4"), run)
 
-    def killing(self, preparation: Preparation, *, is_timeout: bool = False, pid: int = 0) -> str:
+    def kill_script(self, preparation: Preparation, *, is_timeout: bool = False, pid: int = 0) -> str:
         """Return a script that kills the wrapper and all processes of its command, and removes the stored output.
 
         For a timeout they get time to clean up, and nothing happens if the process `pid` has ended.
         """
-        lines = [_SHORT_SCRIPT, _KILL]
+        lines = [_SHORT_SCRIPT_PREAMBLE, _KILL]
         if pid:
             lines.append(f"sb_has_ended_by_itself {pid} {preparation.pid} {preparation.folder} && echo ended && exit")
-        lines.append(f"sb_kill {preparation.pid or 'none'} {self.mark_kib * 1024} {_yes_if(is_timeout)} && echo done")
+        wrapper_pid = preparation.pid or "none"
+        lines.append(f"sb_kill {wrapper_pid} {self.mark_kib * 1024} {_yes_if(is_timeout)} && echo done")
         if preparation.folder:
             lines.append(f"rm -rf {preparation.folder}")
         return "\n".join(lines)
 
-    def _description(self) -> str:
+    def _input_mode(self, preparation: Preparation) -> str:
+        if self.embeds_input:
+            return "embedded"
+        if self.streams_input:
+            return "frames" if preparation.reads_frames else "raw"
+        return ""
+
+    def _command_variables(self) -> str:
         """Return the variables from which wrapper.sh starts the command."""
         command = self.command
         user, _, group = command.user.partition(":")
@@ -205,26 +223,30 @@ class Wrapper:
         return words
 
 
-def refusal(exit_code: int, message: str) -> ExecError:
+def start_error(exit_code: int, message: str) -> ExecError:
     """Return the error for a wrapper that has reported an end without a start."""
-    return {_WRONG_USER: UserUnavailable, _WRONG_CWD: CwdUnavailable}.get(exit_code, ExecError)(message)
+    if exit_code == _WRONG_USER:
+        return UserUnavailable(message)
+    if exit_code == _WRONG_CWD:
+        return CwdUnavailable(message)
+    return ExecError(message)
 
 
-def following(preparation: Preparation, stdout_bytes: int, stderr_bytes: int) -> str:
+def follow_script(preparation: Preparation, stdout_bytes: int, stderr_bytes: int) -> str:
     """Return the script with which a new shell sends stored output, apart from the bytes that have arrived."""
     return _as_one_command(f"sb_follow {preparation.folder} {preparation.pid} {stdout_bytes} {stderr_bytes}")
 
 
-def releasing(preparation: Preparation) -> str:
+def release_script(preparation: Preparation) -> str:
     """Return a script that removes stored output. It also ends a listener that has not noticed the lost connection."""
-    return f"""{_SHORT_SCRIPT}
+    return f"""{_SHORT_SCRIPT_PREAMBLE}
 read -r listener rest <{preparation.folder}/claim
 rm -rf {preparation.folder}
 read -r pid name state parent rest </proc/$listener/stat && [ $parent = {preparation.pid} ] && kill -s KILL $listener
 echo done"""
 
 
-def probing() -> str:
+def probe_script() -> str:
     """Return a script that only shows that its container runs."""
     return "echo done"
 
@@ -237,8 +259,10 @@ def without_shell(command: Command) -> tuple[str, ...]:
         raise ExecError("detach= needs a shell, and the image has no sh")
     if command.cwd:
         raise CwdUnavailable("cwd= needs a shell, and the image has no sh")
+    if not command.env:
+        return command.words
     removed, added = _env_arguments(command)
-    return ("env", *removed, *added, *command.words) if command.env else command.words
+    return ("env", *removed, *added, *command.words)
 
 
 def _yes_if(condition: bool) -> str:
@@ -249,10 +273,17 @@ def _env_arguments(command: Command) -> tuple[list[str], list[str]]:
     """Return the arguments with which the program `env` removes, and then adds, the command's variables."""
     if command.env and not _env_can_start(command):
         raise ExecError('env= needs a command name that has no "=" and does not start with "-"')
-    removed = [word for name, value in command.env.items() if value is None for word in ("-u", name)]
-    return removed, [f"{name}={value}" for name, value in command.env.items() if value is not None]
+    removed: list[str] = []
+    added: list[str] = []
+    for name, value in command.env.items():
+        if value is None:
+            removed += ["-u", name]
+        else:
+            added.append(f"{name}={value}")
+    return removed, added
 
 
 def _env_can_start(command: Command) -> bool:
     """Return whether the program `env` would read the command's first word as a program."""
-    return "=" not in command.words[0] and not command.words[0].startswith("-")
+    program = command.words[0]
+    return "=" not in program and not program.startswith("-")

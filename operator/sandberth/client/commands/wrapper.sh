@@ -1,5 +1,5 @@
-# Starts a command as its folder, user and variables demand, and reports that. wrapper.py explains the protocol, and sets
-# the variables that describe the command. The prefix sb_ keeps names apart from the container's own variables.
+# Starts a command with its folder, user and environment, and reports the start. wrapper.py explains the protocol, and
+# sets the variables that describe the command. The prefix sb_ keeps them apart from the container's own.
 # This must work in dash, bash and BusyBox. With a terminal it is part of a URL, of which some proxies allow only 8 KiB.
 #
 # File descriptors: 1 and 9 lead to the connection's stdout and stderr, and 4 and 6 are those of the command.

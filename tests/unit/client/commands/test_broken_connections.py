@@ -16,6 +16,7 @@ from tests.unit.client.commands.test_wrapper import is_alive
 from tests.unit.client.local_node import local_sandbox
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc"), pytest.mark.slow]
+# A command announces that it has reached this point, and then waits until the test creates the file "go".
 GATE = "touch waiting; until [ -e go ]; do sleep 0.02; done"
 NUMBERS = "".join(f"{number}\n" for number in range(1, 300_001))
 
@@ -48,7 +49,7 @@ def sh(script):
     return ["sh", "-c", script]
 
 
-async def at_the_gate(call, folder):
+async def run_until_the_gate(call, folder):
     running = asyncio.create_task(call)
     await until((folder / "waiting").exists)
     return running
@@ -67,6 +68,10 @@ def cut_at(node, marker, *, is_delivered):
     node.before_input = before_input
 
 
+def files_in(folder):
+    return {file.name: file.read_text() for file in folder.iterdir()}
+
+
 def stored_bytes(store):
     return sum(file.stat().st_size for file in store.glob("*/*"))
 
@@ -77,7 +82,7 @@ async def test_long_command_runs_once_and_returns_all_output_after_a_lost_connec
     node, sandbox, store, tmp_path, fault
 ):
     script = f"echo ran >>runs; seq 300000; {GATE}; seq 300000 >&2; seq 300000; exit 3"
-    running = await at_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
+    running = await run_until_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
 
     getattr(node.relay, fault)()
     (tmp_path / "go").touch()
@@ -91,7 +96,7 @@ async def test_long_command_runs_once_and_returns_all_output_after_a_lost_connec
 @pytest.mark.parametrize("refusal", [(500, ""), (403, "Forbidden")], ids=["no kubelet", "starting API server"])
 async def test_long_command_goes_on_printing_while_the_node_cannot_be_reached(node, sandbox, tmp_path, refusal):
     node.refusal = refusal
-    running = await at_the_gate(sandbox.exec(sh(f"{GATE}; seq 300000; touch finished"), timeout=61), tmp_path)
+    running = await run_until_the_gate(sandbox.exec(sh(f"{GATE}; seq 300000; touch finished"), timeout=61), tmp_path)
 
     node.refused_execs = 1000
     node.relay.disconnect()
@@ -135,7 +140,7 @@ async def test_command_that_arrives_late_does_not_run_once_it_was_sent_again(nod
 
 
 async def test_short_command_is_killed_after_a_lost_connection_and_the_error_has_its_output(node, sandbox, tmp_path):
-    running = await at_the_gate(sandbox.exec(sh(f"echo $$; sleep 0.2; {GATE}")), tmp_path)
+    running = await run_until_the_gate(sandbox.exec(sh(f"echo $$; sleep 0.2; {GATE}")), tmp_path)
 
     node.relay.disconnect()
 
@@ -144,8 +149,8 @@ async def test_short_command_is_killed_after_a_lost_connection_and_the_error_has
     assert not is_alive(raised.value.stdout)
 
 
-async def test_client_gives_up_with_the_output_so_far_if_it_cannot_get_back(node, sandbox, tmp_path, monkeypatch):
-    monkeypatch.setattr(resuming, "RETURN_SECONDS", 0.5)
+async def test_client_gives_up_with_the_output_so_far_if_it_cannot_reconnect(node, sandbox, tmp_path, monkeypatch):
+    monkeypatch.setattr(resuming, "RECONNECT_SECONDS", 0.5)
     open_shell = containers.Container.open_shell
 
     async def unreachable(*arguments):
@@ -155,7 +160,7 @@ async def test_client_gives_up_with_the_output_so_far_if_it_cannot_get_back(node
         finally:
             node.refused_execs = 0
 
-    running = await at_the_gate(sandbox.exec(sh(f"echo $$; sleep 0.2; {GATE}"), timeout=None), tmp_path)
+    running = await run_until_the_gate(sandbox.exec(sh(f"echo $$; sleep 0.2; {GATE}"), timeout=None), tmp_path)
     monkeypatch.setattr(containers.Container, "open_shell", unreachable)
     node.relay.disconnect()
 
@@ -164,21 +169,21 @@ async def test_client_gives_up_with_the_output_so_far_if_it_cannot_get_back(node
     assert not is_alive(raised.value.stdout)
 
 
-@pytest.mark.parametrize("way", ["timeout", "cancel", "output"])
-async def test_resumed_command_is_still_killed_and_its_output_removed(node, sandbox, store, tmp_path, way):
-    call = sandbox.exec(
-        sh(f"echo $$ >pid; {GATE}; yes"), timeout=2 if way == "timeout" else None, resumable=True, max_output_bytes=9
-    )
-    running = await at_the_gate(call, tmp_path)
+@pytest.mark.parametrize("trigger", ["timeout", "cancel", "output"])
+async def test_resumed_command_is_still_killed_and_its_output_removed(node, sandbox, store, tmp_path, trigger):
+    errors = {"timeout": ExecTimeout, "cancel": asyncio.CancelledError, "output": OutputTooLarge}
+    timeout = 2 if trigger == "timeout" else None
+    call = sandbox.exec(sh(f"echo $$ >pid; {GATE}; yes"), timeout=timeout, resumable=True, max_output_bytes=9)
+    running = await run_until_the_gate(call, tmp_path)
     node.relay.disconnect()
     await until(lambda: len(node.streams) > 1)
 
-    if way == "cancel":
+    if trigger == "cancel":
         running.cancel()
-    if way == "output":
+    if trigger == "output":
         (tmp_path / "go").touch()
 
-    with pytest.raises({"timeout": ExecTimeout, "cancel": asyncio.CancelledError, "output": OutputTooLarge}[way]):
+    with pytest.raises(errors[trigger]):
         await running
     assert not is_alive((tmp_path / "pid").read_text())
     assert list(store.iterdir()) == []
@@ -186,7 +191,7 @@ async def test_resumed_command_is_still_killed_and_its_output_removed(node, sand
 
 async def test_background_process_of_a_resumed_command_keeps_running_and_printing(node, sandbox, tmp_path):
     server = "until [ -e later ]; do sleep 0.05; done; head -c 20000000 /dev/zero && touch printed"
-    running = await at_the_gate(sandbox.exec(sh(f"({server}) & {GATE}; echo started"), timeout=None), tmp_path)
+    running = await run_until_the_gate(sandbox.exec(sh(f"({server}) & {GATE}; echo started"), timeout=None), tmp_path)
 
     node.relay.disconnect()
     (tmp_path / "go").touch()
@@ -200,7 +205,7 @@ async def test_output_beyond_the_storage_limit_arrives_but_does_not_survive_a_lo
     node, sandbox, store, tmp_path
 ):
     script = f"head -c 12000000 /dev/zero >&2 & head -c 12000000 /dev/zero; wait; {GATE}"
-    running = await at_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
+    running = await run_until_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
     await until(lambda: any(store.glob("*/full")))
     assert 16_000_000 < stored_bytes(store) <= storage.MAX_STORED_BYTES
     (tmp_path / "go").touch()
@@ -208,7 +213,7 @@ async def test_output_beyond_the_storage_limit_arrives_but_does_not_survive_a_lo
     assert (len(result.stdout_bytes), len(result.stderr_bytes)) == (12_000_000, 12_000_000)
 
     await sandbox.exec(["rm", "go", "waiting"])
-    running = await at_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
+    running = await run_until_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
     node.relay.disconnect()
 
     with pytest.raises(ExecInterrupted, match="no result was stored; it was killed"):
@@ -220,8 +225,9 @@ async def test_long_command_runs_normally_if_its_output_cannot_be_stored(sandbox
     if obstacle == "no folder":
         store.rmdir()
     script = f"rm -rf {store}/.s*; seq 300000" if obstacle == "removal" else f"ls -A {store}; seq 300000"
+    cwd = store if obstacle == "working folder" else None
 
-    result = await sandbox.exec(sh(script), timeout=None, cwd=store if obstacle == "working folder" else None)
+    result = await sandbox.exec(sh(script), timeout=None, cwd=cwd)
 
     assert result.stdout == NUMBERS
 
@@ -234,7 +240,8 @@ async def test_later_command_removes_the_output_of_a_vanished_client_after_five_
     }
     for kind, folder in folders.items():
         folder.mkdir()
-        os.utime(folder, (0, time.time() - (0 if kind == "recent" else 400)))
+        age_seconds = 0 if kind == "recent" else 400
+        os.utime(folder, (0, time.time() - age_seconds))
 
     await sandbox.exec(["true"])
 
@@ -264,7 +271,8 @@ async def test_command_never_sees_the_end_of_input_that_was_cut(node, sandbox, t
 
 
 async def test_long_command_whose_input_has_arrived_survives_a_lost_connection(node, sandbox, tmp_path):
-    running = await at_the_gate(sandbox.exec(sh(f"cat >in; {GATE}; cat in"), stdin=NUMBERS, timeout=None), tmp_path)
+    call = sandbox.exec(sh(f"cat >in; {GATE}; cat in"), stdin=NUMBERS, timeout=None)
+    running = await run_until_the_gate(call, tmp_path)
 
     node.relay.disconnect()
     (tmp_path / "go").touch()
@@ -301,12 +309,19 @@ async def test_interrupted_upload_leaves_the_old_file_and_nothing_else(
     source.write_bytes(bytes(1_000_000) + b"middle" + bytes(1_000_000))
     if exists:
         (tmp_path / "file").write_text("old")
-    node.before_input = lambda data: b"middle" not in data or node.relay.disconnect()
+
+    def disconnect_in_the_middle(data):
+        if b"middle" not in data:
+            return True
+        node.relay.disconnect()
+        return False
+
+    node.before_input = disconnect_in_the_middle
 
     with pytest.raises(ExecInterrupted):
         await sandbox.files.upload(source, "file")
 
-    assert {file.name: file.read_text() for file in tmp_path.iterdir()} == ({"file": "old"} if exists else {})
+    assert files_in(tmp_path) == ({"file": "old"} if exists else {})
 
 
 async def test_interrupted_write_is_repeated_and_keeps_the_links_of_the_file(node, sandbox, tmp_path):
@@ -317,16 +332,14 @@ async def test_interrupted_write_is_repeated_and_keeps_the_links_of_the_file(nod
 
     await sandbox.files.write("soft", NUMBERS)
 
-    assert {file.name: file.read_text() for file in tmp_path.iterdir()} == dict.fromkeys(
-        ("file", "hard", "soft"), NUMBERS
-    )
+    assert files_in(tmp_path) == {"file": NUMBERS, "hard": NUMBERS, "soft": NUMBERS}
 
 
 async def test_file_is_replaced_completely_if_the_call_is_cancelled_during_the_copy(sandbox, tmp_path):
     (tmp_path / "file").write_text("old")
     content = bytes(100_000_000)
     writing = asyncio.create_task(sandbox.files.write("file", content))
-    while (tmp_path / "file").stat().st_size == 3:  # noqa: ASYNC110
+    while (tmp_path / "file").stat().st_size == len("old"):  # noqa: ASYNC110
         await asyncio.sleep(0.001)
 
     writing.cancel()
@@ -335,14 +348,14 @@ async def test_file_is_replaced_completely_if_the_call_is_cancelled_during_the_c
     assert [file.read_bytes() == content for file in tmp_path.iterdir()] == [True]
 
 
-async def test_write_that_exceeds_the_room_leaves_the_old_file(node, sandbox, tmp_path):
+async def test_write_that_runs_out_of_space_leaves_the_old_file(node, sandbox, tmp_path):
     node._shell = ["prlimit", "--fsize=100000", *node._shell]
     (tmp_path / "file").write_text("old")
 
     with pytest.raises(FileError):
         await sandbox.files.write("file", NUMBERS)
 
-    assert {file.name: file.read_text() for file in tmp_path.iterdir()} == {"file": "old"}
+    assert files_in(tmp_path) == {"file": "old"}
 
 
 @pytest.mark.usefixtures("quick_pings")
@@ -371,7 +384,8 @@ async def test_command_that_ended_in_time_gives_its_result_to_a_late_reader(sand
         chunks = [chunk async for chunk in process]
 
     assert process.exit_code == 0
-    assert is_alive(b"".join(chunk.data for chunk in chunks if chunk.stream == "stderr"))
+    background_pid = b"".join(chunk.data for chunk in chunks if chunk.stream == "stderr")
+    assert is_alive(background_pid)
 
 
 async def test_command_that_nobody_reads_is_killed_at_its_timeout(sandbox):
@@ -388,7 +402,7 @@ async def test_command_that_ends_during_an_outage_is_judged_by_its_own_duration(
     node, sandbox, tmp_path, seconds, is_late
 ):
     call = sandbox.exec(sh(f"touch waiting; sleep {seconds}; echo all"), timeout=1.2, resumable=True)
-    running = await at_the_gate(call, tmp_path)
+    running = await run_until_the_gate(call, tmp_path)
 
     node.refused_execs = 1000
     node.relay.disconnect()
@@ -396,7 +410,8 @@ async def test_command_that_ends_during_an_outage_is_judged_by_its_own_duration(
     node.refused_execs = 0
     (outcome,) = await asyncio.gather(running, return_exceptions=True)
 
-    assert (isinstance(outcome, ExecTimeout), outcome.stdout) == (is_late, "all\n")
+    assert isinstance(outcome, ExecTimeout) == is_late
+    assert outcome.stdout == "all\n"
 
 
 @pytest.mark.parametrize(("program", "detach", "code"), [("/etc", True, 126), ("-c", False, 127), ("-c", True, 127)])

@@ -1,8 +1,10 @@
 """Tests the arguments of commands and file calls, their queue, and their errors when a Sandbox or a stream ends."""
 
 import asyncio
+import errno
 import io
 import os
+import signal
 import sys
 from contextlib import nullcontext
 from datetime import timedelta
@@ -66,8 +68,10 @@ async def sandbox(node):
 async def test_exec_rejects_an_invalid_argument_before_any_request_and_names_it_in_the_error(
     node, sandbox, options, kind, message
 ):
+    arguments = {"command": ["true"]} | options
+
     with pytest.raises(kind, match=message):
-        await sandbox.exec(**{"command": ["true"]} | options)
+        await sandbox.exec(**arguments)
 
     assert node.commands == []
 
@@ -83,8 +87,10 @@ async def test_exec_accepts_paths_and_numbers_as_arguments_a_bytearray_as_stdin_
 async def test_exec_keeps_the_users_command_and_environment_variables_out_of_the_request_url(node, sandbox):
     await sandbox.exec(["echo", "word"], env={"TOKEN": "secret"})
 
-    ((shell, option, mark),) = node.commands
-    assert (shell, option, mark.isdigit()) == ("/bin/sh", "-s", True)
+    assert len(node.commands) == 1
+    shell, option, mark = node.commands[0]
+    assert (shell, option) == ("/bin/sh", "-s")
+    assert mark.isdigit()
 
 
 @pytest.mark.slow
@@ -115,11 +121,9 @@ async def test_failed_sandbox_file_operation_raises_the_exception_class_that_mat
         assert isinstance(raised.value, FileError)
     with pytest.raises(FileNotFoundError) as raised:
         await files.read("none")
-    assert (raised.value.errno, raised.value.filename, str(raised.value)) == (
-        2,
-        "none",
-        "box:none: No such file or directory",
-    )
+    assert raised.value.errno == errno.ENOENT
+    assert raised.value.filename == "none"
+    assert str(raised.value) == "box:none: No such file or directory"
 
 
 async def test_sandbox_file_operation_that_fails_raises_an_error_that_states_the_cause(sandbox):
@@ -170,15 +174,17 @@ async def test_exec_raises_sandbox_ended_instead_of_returning_137_if_the_command
         change(node)
         node.rejection = GONE
         # Kill only the command, so that the client's shell script around it survives and reports exit code 137.
-        os.kill(pid, 9)
+        os.kill(pid, signal.SIGKILL)
 
         with pytest.raises(SandboxEnded, match=message) as raised:
             await process.wait()
 
     assert raised.value.reason == reason
-    kind = SandboxNotRunning if node.pod else SandboxNotFound
-    lacks = "running container" if node.pod else "Pod"
-    with pytest.raises(kind, match=f"has no {lacks}: .*{message}"):
+    if node.pod:
+        expectation = pytest.raises(SandboxNotRunning, match=f"has no running container: .*{message}")
+    else:
+        expectation = pytest.raises(SandboxNotFound, match=f"has no Pod: .*{message}")
+    with expectation:
         await sandbox.exec(["true"])
 
 
@@ -195,10 +201,12 @@ async def test_waiting_for_a_sandbox_to_exit_raises_if_its_pod_was_evicted_even_
     node, sandbox, pod_status, sandbox_status, cause
 ):
     node.pod["spec"] = {"containers": [{"resources": {"limits": {"ephemeral-storage": "1Mi"}}}]}
-    node.pod["status"] = pod_status | {"containerStatuses": [OOM | {"state": {"terminated": {"exitCode": 0}}}]}
+    exited = {"name": "sandbox", "state": {"terminated": {"exitCode": 0}}}
+    node.pod["status"] = pod_status | {"containerStatuses": [exited]}
     node.sandbox["status"] |= sandbox_status
+    expectation = pytest.raises(SandboxFailed, match=cause) if cause else nullcontext()
 
-    with pytest.raises(SandboxFailed, match=cause) if cause else nullcontext():
+    with expectation:
         assert (await sandbox.wait_exit()).code == 0
 
 
@@ -245,9 +253,9 @@ async def test_exec_timeout_error_names_the_command_that_timed_out_and_not_anoth
 
 @pytest.mark.slow
 async def test_queued_exec_calls_do_not_time_out_while_earlier_calls_keep_finishing(node):
-    alone = ["sh", "-c", "mkdir lock && sleep 0.2 && rmdir lock"]
+    fails_unless_alone = ["sh", "-c", "mkdir lock && sleep 0.2 && rmdir lock"]
     async with local_sandbox(node, commands_at_once=1, request_timeout=5) as sandbox, sandbox.process(GREETING):
-        results = await asyncio.gather(*(sandbox.exec(alone, timeout=5) for _ in range(30)))
+        results = await asyncio.gather(*(sandbox.exec(fails_unless_alone, timeout=5) for _ in range(30)))
 
     assert [result.exit_code for result in results] == [0] * 30
 

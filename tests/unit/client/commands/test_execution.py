@@ -58,7 +58,8 @@ async def test_exec_error_does_not_reveal_environment_values(
 ) -> None:
     secret = "hunter2"
     if code is None:
-        server.requests += [broken, broken]  # aiohttp retries a request once after a broken connection.
+        # aiohttp retries a request once after a broken connection.
+        server.requests += [drop_connection, drop_connection]
     else:
         server.answer(status(code, "", f'Post "https://node/exec?command=TOKEN%3D{secret}": EOF'), status=code)
 
@@ -68,7 +69,7 @@ async def test_exec_error_does_not_reveal_environment_values(
     assert secret not in "".join(traceback.format_exception(caught.value))
 
 
-async def broken(request: web.Request) -> web.StreamResponse:
+async def drop_connection(request: web.Request) -> web.StreamResponse:
     assert request.transport is not None
     request.transport.close()
     return web.Response()
@@ -81,13 +82,13 @@ async def test_exec_error_for_a_malformed_http_response_does_not_reveal_environm
 ) -> None:
     secret = "hunter2"
 
-    async def babble(request: web.Request) -> web.StreamResponse:
+    async def send_malformed_response(request: web.Request) -> web.StreamResponse:
         assert request.transport is not None
         request.transport.write(b"HTTP/1.1 200 OK\r\nX: " + b"x" * 20_000)
         request.transport.close()
         return web.Response()
 
-    server.requests += [babble] * 100  # The client keeps trying.
+    server.requests += [send_malformed_response] * 100  # The client keeps trying.
 
     with pytest.raises(Unreachable) as caught:
         await sandbox.exec(["true"], env={"TOKEN": secret})

@@ -1,4 +1,4 @@
-"""Tests whom a command blames for a memory kill. A folder plays the container's cgroup."""
+"""Tests which cause a command reports for an OOM kill. A folder stands in for the container's cgroup."""
 
 import sys
 
@@ -39,7 +39,9 @@ async def test_node_is_blamed_only_if_the_container_stayed_clearly_below_its_lim
     result = await sandbox.exec(["sh", "-c", KILLED])
 
     assert (result.exit_code, result.out_of_memory) == (137, cause)
-    assert ("trying again" in result.stderr, "or else its node" in result.stderr) == (cause == "node", cause != "node")
+    blames_the_node = cause == "node"
+    assert ("trying again" in result.stderr) == blames_the_node
+    assert ("or else its node" in result.stderr) != blames_the_node
     assert (await sandbox.exec(["sh", "-c", "kill -9 $$"])).out_of_memory is None
 
 
@@ -49,7 +51,7 @@ async def test_node_is_not_blamed_if_the_pod_has_a_limit_of_its_own(node, sandbo
     assert (await sandbox.exec(["sh", "-c", KILLED])).out_of_memory == "sandbox-or-node"
 
 
-async def test_kill_of_a_child_shows_although_the_command_succeeds(sandbox):
+async def test_oom_kill_of_a_child_is_reported_although_the_command_succeeds(sandbox):
     result = await sandbox.exec(["sh", "-c", "echo oom_kill 1 >cgroup/memory.events"])
 
     assert (result.exit_code, result.stderr, result.out_of_memory) == (0, "", "node")
@@ -62,5 +64,5 @@ async def test_only_commands_of_an_overcommitted_sandbox_are_killed_first(node, 
 
     result = await sandbox.exec(["sh", "-c", "cat /proc/self/oom_score_adj /proc/$PPID/oom_score_adj"])
 
-    own, wrappers = map(int, result.stdout.split())
-    assert own == (1000 if goes_first else wrappers)
+    command_score, wrapper_score = map(int, result.stdout.split())
+    assert command_score == (1000 if goes_first else wrapper_score)

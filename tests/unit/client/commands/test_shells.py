@@ -18,13 +18,14 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper rea
 EVERY_BYTE = bytes(range(256))
 
 
-async def shell_of(sandbox):
-    return int((await sandbox.exec(["sh", "-c", "echo $PPID"])).stdout)
+async def shell_pid_of(sandbox):
+    result = await sandbox.exec(["sh", "-c", "echo $PPID"])
+    return int(result.stdout)
 
 
-async def until(claim):
+async def until(condition):
     async with asyncio.timeout(20):
-        while not claim():  # noqa: ASYNC110 - Processes end without an event.
+        while not condition():  # noqa: ASYNC110 - Processes end without an event.
             await asyncio.sleep(0.02)
 
 
@@ -60,7 +61,9 @@ async def test_bash_that_keeps_here_documents_in_files_is_reused_too(tmp_path):
 async def test_unread_input_is_no_failure_if_the_container_turns_on_pipefail(node, sandbox):
     node.environment["SHELLOPTS"] = "pipefail"
 
-    assert {(await sandbox.exec(["true"], stdin=bytes(32_000))).exit_code for _ in range(10)} == {0}
+    results = [await sandbox.exec(["true"], stdin=bytes(32_000)) for _ in range(10)]
+
+    assert {result.exit_code for result in results} == {0}
 
 
 async def test_command_that_is_rejected_takes_no_shell(node, sandbox):
@@ -91,18 +94,20 @@ async def test_background_process_neither_prints_into_later_commands_nor_gets_th
         with pytest.raises(ExecTimeout):
             await sandbox.exec(["sleep", "60"], timeout=0.1)
 
-        assert (first.exit_code, later.stdout, later.stderr, is_alive(pid)) == (0, "mine\n", "", True)
+        assert first.exit_code == 0
+        assert (later.stdout, later.stderr) == ("mine\n", "")
+        assert is_alive(pid)
     finally:
         os.kill(pid, signal.SIGKILL)
 
 
 async def test_detached_command_keeps_running_and_its_shell_is_used_again(sandbox, tmp_path):
-    shell = await shell_of(sandbox)
+    shell = await shell_pid_of(sandbox)
 
     await sandbox.exec(["sh", "-c", "echo $$ >new; mv new pid; exec sleep 20"], detach=True, check=True)
 
     await until((tmp_path / "pid").exists)
-    assert await shell_of(sandbox) == shell
+    assert await shell_pid_of(sandbox) == shell
     await sandbox.exec(["sh", "-c", "trap '' TERM; kill 0"])
     pid = int((tmp_path / "pid").read_text())
     assert is_alive(pid)
@@ -113,7 +118,7 @@ async def test_detached_command_keeps_running_and_its_shell_is_used_again(sandbo
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP])
 async def test_next_command_runs_once_after_a_signal_to_the_idle_shell(sandbox, tmp_path, monkeypatch, number):
     monkeypatch.setattr(shells, "_ANSWER_SECONDS", 0.3)
-    os.kill(await shell_of(sandbox), number)
+    os.kill(await shell_pid_of(sandbox), number)
 
     await sandbox.exec(["sh", "-c", "echo ran >>log"], check=True)
 
@@ -174,20 +179,24 @@ async def test_client_with_200_idle_sandboxes_holds_no_connection_after_the_idle
     node = LocalNode(["sh"], tmp_path)
     async with local_sandbox(node):
         for number in range(200):
-            node.sandbox["metadata"]["uid"] = node.pod["metadata"]["ownerReferences"][0]["uid"] = f"uid-{number}"
-            await (await node.client.get("box")).exec(["true"])
-        assert (len(node.streams), all_closed(node)) == (200, False)
+            uid = f"uid-{number}"
+            node.sandbox["metadata"]["uid"] = uid
+            node.pod["metadata"]["ownerReferences"][0]["uid"] = uid
+            sandbox = await node.client.get("box")
+            await sandbox.exec(["true"])
+        assert len(node.streams) == 200
+        assert not all_closed(node)
 
         await until(lambda: all_closed(node) and all(stream.closed for stream in node.streams))
 
 
 async def test_shell_in_constant_use_is_replaced_at_its_age_limit(sandbox, monkeypatch):
     monkeypatch.setattr(shells, "MAX_AGE_SECONDS", 0.2)
-    first = await shell_of(sandbox)
+    first = await shell_pid_of(sandbox)
 
     await sandbox.exec(["sleep", "0.2"])
 
-    assert await shell_of(sandbox) != first
+    assert await shell_pid_of(sandbox) != first
     await until(lambda: not is_alive(first))
 
 
@@ -203,11 +212,11 @@ async def test_closing_the_client_ends_its_idle_shells(node, sandbox):
 async def test_reuse_can_be_turned_off(node, monkeypatch, variable, options):
     monkeypatch.setenv(shells.REUSE_VARIABLE, variable)
     async with local_sandbox(node, **options) as sandbox:
-        assert await shell_of(sandbox) != await shell_of(sandbox)
+        assert await shell_pid_of(sandbox) != await shell_pid_of(sandbox)
         await until(lambda: all_closed(node))
 
 
-def test_unreadable_value_of_the_variable_is_rejected(monkeypatch):
+def test_invalid_value_of_the_reuse_variable_is_rejected(monkeypatch):
     monkeypatch.setenv(shells.REUSE_VARIABLE, "nope")
 
     with pytest.raises(ValueError, match="SANDBERTH_REUSE_SHELLS must be true or false"):
@@ -217,10 +226,10 @@ def test_unreadable_value_of_the_variable_is_rejected(monkeypatch):
 async def test_command_waits_while_the_api_server_refuses_new_connections(tmp_path):
     node = LocalNode(["sh"], tmp_path)
     async with local_sandbox(node) as sandbox:
-        listener = await node.refuse_connections()
+        listen_again = await node.refuse_connections()
         running = asyncio.create_task(sandbox.exec(["echo", "sent"]))
         await asyncio.sleep(0.5)
-        await listener()
+        await listen_again()
 
         assert (await running).stdout == "sent\n"
 
@@ -233,8 +242,9 @@ async def test_output_that_a_child_prints_just_after_the_command_has_ended_is_re
 
 @pytest.mark.slow
 async def test_wait_for_the_output_of_a_background_process_does_not_count_towards_the_timeout(sandbox):
-    pid = int((await sandbox.exec(["sh", "-c", "sleep 60 & echo $!"], timeout=1.5)).stdout)
+    result = await sandbox.exec(["sh", "-c", "sleep 60 & echo $!"], timeout=1.5)
 
+    pid = int(result.stdout)
     assert is_alive(pid)
     os.kill(pid, signal.SIGKILL)
 

@@ -42,5 +42,5 @@ def test_only_large_local_disks_are_used(pod_spec, places):
         ({"podTemplate": {"spec": {"containers": [limited(2**20)]}}}, ()),
     ],
 )
-def test_sandbox_tells_its_disk_limit_if_its_pod_cannot_be_read(spec, places):
+def test_disk_limit_comes_from_the_sandbox_if_its_pod_cannot_be_read(spec, places):
     assert places_for(pod_spec_of({"spec": spec}, "main"), "main") == places

@@ -21,9 +21,12 @@ PIECES = [b"\x1e", b"\x1etok", b"\x1etokenend", b"1", b"\xff\n", b"x" * 20]
 
 def is_alive(pid):
     try:
-        return Path(f"/proc/{int(pid)}/stat").read_text().rpartition(") ")[2][0] != "Z"
+        stat = Path(f"/proc/{int(pid)}/stat").read_text()
     except OSError:
         return False
+    _, _, after_name = stat.rpartition(") ")
+    state = after_name[0]
+    return state != "Z"
 
 
 @given(st.lists(st.sampled_from(PIECES)).map(b"".join), st.integers(1, 60))
@@ -34,7 +37,7 @@ def test_exec_separates_command_output_from_its_start_and_end_markers_however_th
     pieces = [reader.feed(stream[start : start + size]) for start in range(0, len(stream), size)]
 
     assert (b"".join(pieces), reader.before_start) == (output, b"warning")
-    assert (reader.start, reader.end) == (Start(7, 8, 1.25), End(3, 42.5, takes_next=False))
+    assert (reader.start, reader.end) == (Start(7, 8, 1.25), End(3, 42.5, is_shell_reusable=False))
 
 
 def test_exec_does_not_hold_back_output_that_cannot_be_the_start_of_its_end_of_command_marker():
@@ -43,7 +46,9 @@ def test_exec_does_not_hold_back_output_that_cannot_be_the_start_of_its_end_of_c
 
 @pytest.mark.slow
 async def test_exec_passes_arguments_unchanged_even_if_they_total_more_than_one_mebibyte(sandbox):
-    words = ["", "-n", "it's", '"$HOME" `id` \\', "a\nb\n", "é\udcff\udc81", "*", *["'x" * 60_000] * 9]
+    awkward_words = ["", "-n", "it's", '"$HOME" `id` \\', "a\nb\n", "é\udcff\udc81", "*"]
+    long_words = ["'x" * 60_000] * 9
+    words = awkward_words + long_words
 
     result = await sandbox.exec(["printf", "%s\\0", *words])
 
@@ -58,7 +63,8 @@ async def test_exec_command_gets_only_the_environment_of_the_container_merged_wi
 
     found = dict(each.split("=", 1) for each in result.stdout.split("\0")[:-1])
     expected = {"PATH": "/nowhere", "UID": "5", "c-d": "it's", "NUMBER": "3", "a.b": "one\ntwo", "KEPT": "$HOME"}
-    assert {name: found[name] for name in found.keys() - {"HOME", "PWD", "SHLVL", "_"}} == expected
+    ignored = {"HOME", "PWD", "SHLVL", "_"}
+    assert {name: value for name, value in found.items() if name not in ignored} == expected
     assert (await sandbox.exec(["printenv", "PATH"])).stdout == node.environment["PATH"] + "\n"
 
 
@@ -146,17 +152,17 @@ async def test_exec_accepts_a_cwd_that_is_absolute_or_relative_to_the_working_di
 
 
 @pytest.mark.parametrize(
-    ("options", "message"),
+    ("options", "kind", "message"),
     [
-        ({"cwd": "/no/such"}, "cwd: /no/such is not a folder"),
-        ({"user": "no such"}, "the image has no user no such"),
-        ({"user": "0:nonesuch"}, "the image has no group nonesuch"),
+        ({"cwd": "/no/such"}, CwdUnavailable, "cwd: /no/such is not a folder"),
+        ({"user": "no such"}, UserUnavailable, "the image has no user no such"),
+        ({"user": "0:nonesuch"}, UserUnavailable, "the image has no group nonesuch"),
     ],
 )
 async def test_exec_raises_and_runs_nothing_if_the_requested_directory_or_user_is_unavailable(
-    sandbox, tmp_path, options, message
+    sandbox, tmp_path, options, kind, message
 ):
-    with pytest.raises(CwdUnavailable if "cwd" in options else UserUnavailable, match=message):
+    with pytest.raises(kind, match=message):
         await sandbox.exec(["touch", tmp_path / "ran"], **options)
 
     assert not (tmp_path / "ran").exists()
