@@ -19,13 +19,13 @@ from sandberth.client.files.paths import ON_WINDOWS
 
 LOG = logging.getLogger(__name__)
 _BLOCK_BYTES = 2**20
-_HEADER_BYTES = 2**20  # Limit the header size, because `tarfile` reads a header of any size into memory.
-_MODE = 0o1777
+_MAX_HEADER_BYTES = 2**20  # `tarfile` would read a header of any size into memory.
+_KEPT_MODE_BITS = 0o1777
 # File names that Windows would treat as a path, a data stream, a device or an alias of another file.
 _NOT_A_WINDOWS_NAME = re.compile(
     r'[\\:*?"<>|\x00-\x1f]|[. ]$|^(CON|CONIN\$|CONOUT\$|PRN|AUX|NUL|(COM|LPT)[0-9¹²³]) *(\.|$)', re.IGNORECASE
 )
-_TYPES = {
+_TAR_TYPES = {
     stat.S_IFREG: tarfile.REGTYPE,
     stat.S_IFDIR: tarfile.DIRTYPE,
     stat.S_IFLNK: tarfile.SYMTYPE,
@@ -41,59 +41,72 @@ def pack(source: Path, name: str | None) -> Iterator[bytes]:
         if len(block) >= _BLOCK_BYTES:
             yield bytes(block)
             block.clear()
-    yield bytes(block) + bytes(2 * tarfile.BLOCKSIZE)
+    end_of_archive = bytes(2 * tarfile.BLOCKSIZE)
+    yield bytes(block) + end_of_archive
 
 
 def _pieces(source: Path, root: str | None) -> Iterator[bytes]:
-    # Maps the device and inode of a hard-linked file to the first name under which it was archived.
-    linked: dict[tuple[int, int], str] = {}
+    first_names: dict[tuple[int, int], str] = {}
     pending = [(str(source), root)]
     while pending:
         path, name = pending.pop()
-        found = os.lstat(path)
-        if stat.S_ISDIR(found.st_mode):
-            pending += [(entry.path, f"{name or '.'}/{entry.name}") for entry in os.scandir(path)]
-        if stat.S_IFMT(found.st_mode) not in _TYPES:
+        status = os.lstat(path)
+        if stat.S_ISDIR(status.st_mode):
+            folder_name = name or "."
+            pending += [(entry.path, f"{folder_name}/{entry.name}") for entry in os.scandir(path)]
+        if stat.S_IFMT(status.st_mode) not in _TAR_TYPES:
             LOG.warning("%r is a socket or device and was not copied", path)
         elif name is not None:
-            info = tarfile.TarInfo(name)
-            info.type = _TYPES[stat.S_IFMT(found.st_mode)]
-            info.mode = found.st_mode & _MODE
-            info.mtime = int(found.st_mtime)
-            if info.issym():
-                info.linkname = os.readlink(path)
-            elif info.isreg():
-                first = linked.setdefault((found.st_dev, found.st_ino), name) if found.st_nlink > 1 else name
-                if first == name:
-                    info.size = found.st_size
-                else:
-                    info.type = tarfile.LNKTYPE
-                    info.linkname = first
+            info = _header(path, name, status, first_names)
             yield info.tobuf(tarfile.GNU_FORMAT)
             if info.size:
                 yield from content_of(path, info.size)
-                yield bytes(-info.size % tarfile.BLOCKSIZE)
+                padding_bytes = -info.size % tarfile.BLOCKSIZE
+                yield bytes(padding_bytes)
+
+
+def _header(path: str, name: str, status: os.stat_result, first_names: dict[tuple[int, int], str]) -> tarfile.TarInfo:
+    """Return an entry's header, and record a hard-linked file in `first_names`.
+
+    That maps a device and an inode to the first name under which the file was archived. Later names link to it.
+    """
+    info = tarfile.TarInfo(name)
+    info.type = _TAR_TYPES[stat.S_IFMT(status.st_mode)]
+    info.mode = status.st_mode & _KEPT_MODE_BITS
+    info.mtime = int(status.st_mtime)
+    if info.issym():
+        info.linkname = os.readlink(path)
+    elif info.isreg():
+        first_name = name
+        if status.st_nlink > 1:
+            first_name = first_names.setdefault((status.st_dev, status.st_ino), name)
+        if first_name == name:
+            info.size = status.st_size
+        else:
+            info.type = tarfile.LNKTYPE
+            info.linkname = first_name
+    return info
 
 
 def content_of(path: str, size: int) -> Iterator[bytes]:
     """Yield the first `size` bytes of a file in blocks. Raises FileError if it has fewer."""
-    left = size
+    remaining_bytes = size
     with open(path, "rb", buffering=0) as file:
-        while left:
-            piece = file.read(min(left, _BLOCK_BYTES))
+        while remaining_bytes:
+            piece = file.read(min(remaining_bytes, _BLOCK_BYTES))
             if not piece:
                 raise FileError(f"{path} became shorter while it was copied")
-            left -= len(piece)
+            remaining_bytes -= len(piece)
             yield piece
 
 
-class _Forward:
+class _ForwardOnlyFile:
     """Wraps a stream as a file for `tarfile`, whose own stream mode is much slower and does not limit header sizes."""
 
     def __init__(self, stream: IO[bytes]) -> None:
         self._stream = stream
         self._position = 0
-        self.header_bytes = 0
+        self.header_bytes = 0  # What `tarfile` has read for the current entry. Content goes through `copy` instead.
 
     def tell(self) -> int:
         return self._position
@@ -103,18 +116,19 @@ class _Forward:
 
     def read(self, size: int) -> bytes:
         self.header_bytes += size
-        if size < 0 or self.header_bytes > _HEADER_BYTES:
+        if size < 0 or self.header_bytes > _MAX_HEADER_BYTES:
             raise tarfile.ReadError("a header has a wrong size")
-        return self._exactly(size)
+        return self._read_exactly(size)
 
     def copy(self, size: int, descriptor: int) -> None:
         while size > 0:
-            piece = self._exactly(min(size, _BLOCK_BYTES))
+            piece = self._read_exactly(min(size, _BLOCK_BYTES))
             size -= len(piece)
             while piece:
-                piece = piece[os.write(descriptor, piece) :]
+                written_bytes = os.write(descriptor, piece)
+                piece = piece[written_bytes:]
 
-    def _exactly(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         data = self._stream.read(size)
         if len(data) < size:
             raise tarfile.ReadError("it ends too early")
@@ -127,7 +141,7 @@ def unpack(stream: IO[bytes], target: Path) -> None:
 
     Raises FileError for any other archive, and OSError.
     """
-    source = _Forward(stream)
+    source = _ForwardOnlyFile(stream)
     try:
         with tarfile.TarFile(fileobj=cast("IO[bytes]", source)) as archive:
             unpacker = _Unpacker(source, str(target))
@@ -143,61 +157,69 @@ def unpack(stream: IO[bytes], target: Path) -> None:
 class _Unpacker:
     """Extracts an archive without following symlinks: it writes only into folders that it created or checked."""
 
-    def __init__(self, source: _Forward, target: str) -> None:
+    def __init__(self, source: _ForwardOnlyFile, target: str) -> None:
         self._source = source
         self._target = target
-        self._is_first = True
+        self._has_root = False
         self._folders: dict[str, str] = {}  # Maps a folder's name in the archive to its local path.
         # The folders whose mode and times are set after extraction, because the mode may make a folder read-only.
         self._unfinished: list[tuple[str, tarfile.TarInfo]] = []
 
     def add(self, info: tarfile.TarInfo) -> None:
-        is_first = self._is_first
-        self._is_first = False
-        path = self._target if is_first else self._path(info.name)
-        if is_first:
+        if self._has_root:
+            path = self._local_path(info.name)
+        else:
+            # The first entry is the file or folder that is being copied.
             if not (info.isdir() or info.isreg()):
                 raise FileError(f"{info.name!r} is neither a file nor a folder")
+            self._has_root = True
+            path = self._target
             os.makedirs(os.path.dirname(path), exist_ok=True)
         if info.issparse():
             raise FileError(f"{info.name!r} was sent as a sparse file; unset TAR_OPTIONS in the Sandbox")
         try:
             self._create(path, info)
         except FileExistsError:
-            self._replace(path, info)
+            if info.isdir():
+                self._merge_folder(path, info)
+            else:
+                self._replace_file(path, info)
         if info.isdir():
             self._folders[info.name] = path
 
-    def _replace(self, path: str, info: tarfile.TarInfo) -> None:
-        existing = stat.S_IFMT(os.lstat(path).st_mode)
-        if info.isdir():
-            if existing != stat.S_IFDIR:
-                raise NotADirectory(f"cannot replace the file or link {path!r} with a folder")
-            # An existing folder gets the archive's permissions, unless it is the destination that the user named.
-            if path != self._target:
-                os.chmod(path, info.mode & _MODE | 0o700)
-                self._unfinished.append((path, info))
-        elif existing in {stat.S_IFREG, stat.S_IFLNK} or (existing == stat.S_IFIFO and info.isfifo()):
-            partial = os.path.join(os.path.dirname(path), f".sandberth-{secrets.token_hex(8)}")
-            self._create(partial, info)  # Write to a temporary name, so that a failed transfer keeps the old file.
-            os.replace(partial, path)
-        else:
-            kind = IsADirectory if existing == stat.S_IFDIR else FileError
-            raise kind(f"cannot replace the folder or device {path!r} with a file")
-
     def finish(self) -> None:
-        if self._is_first:
+        if not self._has_root:
             raise tarfile.ReadError("it is empty")
         for path, info in reversed(self._unfinished):
             _set_attributes(path, info)
 
-    def _path(self, name: str) -> str:
-        folder, _, last = name.rpartition("/")
-        if folder not in self._folders or last in {"", ".", ".."}:
+    def _merge_folder(self, path: str, info: tarfile.TarInfo) -> None:
+        if not stat.S_ISDIR(os.lstat(path).st_mode):
+            raise NotADirectory(f"cannot replace the file or link {path!r} with a folder")
+        # An existing folder gets the archive's permissions, unless it is the destination that the user named.
+        if path != self._target:
+            os.chmod(path, (info.mode & _KEPT_MODE_BITS) | stat.S_IRWXU)
+            self._unfinished.append((path, info))
+
+    def _replace_file(self, path: str, info: tarfile.TarInfo) -> None:
+        existing_type = stat.S_IFMT(os.lstat(path).st_mode)
+        is_file_or_link = existing_type in {stat.S_IFREG, stat.S_IFLNK}
+        are_both_pipes = existing_type == stat.S_IFIFO and info.isfifo()
+        if not (is_file_or_link or are_both_pipes):
+            error_class = IsADirectory if existing_type == stat.S_IFDIR else FileError
+            raise error_class(f"cannot replace the folder or device {path!r} with a file")
+        # Write to a temporary name, so that a failed transfer keeps the old file.
+        temporary = os.path.join(os.path.dirname(path), f".sandberth-{secrets.token_hex(8)}")
+        self._create(temporary, info)
+        os.replace(temporary, path)
+
+    def _local_path(self, name: str) -> str:
+        folder, _, basename = name.rpartition("/")
+        if folder not in self._folders or basename in {"", ".", ".."}:
             raise FileError(f"the Sandbox sent {name!r}, which is outside the copied folder")
-        if ON_WINDOWS and _NOT_A_WINDOWS_NAME.search(last):
+        if ON_WINDOWS and _NOT_A_WINDOWS_NAME.search(basename):
             raise FileError(f"the Sandbox sent {name!r}, which is not a valid file name on Windows")
-        return f"{self._folders[folder]}/{last}"
+        return f"{self._folders[folder]}/{basename}"
 
     def _create(self, path: str, info: tarfile.TarInfo) -> None:
         if info.isdir():
@@ -208,26 +230,30 @@ class _Unpacker:
         elif info.islnk():
             # On Windows, `os.link` has no follow_symlinks option and never follows symlinks.
             options = {} if ON_WINDOWS else {"follow_symlinks": False}
-            os.link(self._path(info.linkname), path, **options)
+            os.link(self._local_path(info.linkname), path, **options)
         elif info.isfifo() and hasattr(os, "mkfifo"):
             os.mkfifo(path)
             _set_attributes(path, info)
-        elif not info.isreg():
-            LOG.warning("%r is a %s and was not copied", info.name, "named pipe" if info.isfifo() else "device")
+        elif info.isreg():
+            self._write_file(path, info)
         else:
-            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), 0o600)
+            LOG.warning("%r is a %s and was not copied", info.name, "named pipe" if info.isfifo() else "device")
+
+    def _write_file(self, path: str, info: tarfile.TarInfo) -> None:
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0)
+        descriptor = os.open(path, flags, 0o600)
+        try:
             try:
-                try:
-                    self._source.copy(info.size, descriptor)
-                finally:
-                    # Close the file first, because Windows can neither remove an open file nor set its times.
-                    os.close(descriptor)
-                _set_attributes(path, info)
-            except BaseException:
-                os.unlink(path)
-                raise
+                self._source.copy(info.size, descriptor)
+            finally:
+                # Close the file first, because Windows can neither remove an open file nor set its times.
+                os.close(descriptor)
+            _set_attributes(path, info)
+        except BaseException:
+            os.unlink(path)
+            raise
 
 
 def _set_attributes(path: str, info: tarfile.TarInfo) -> None:
-    os.chmod(path, info.mode & _MODE)
+    os.chmod(path, info.mode & _KEPT_MODE_BITS)
     os.utime(path, (info.mtime, info.mtime))

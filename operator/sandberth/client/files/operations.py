@@ -25,9 +25,10 @@ from sandberth.client.files.paths import (
     remote_path,
     with_slashes,
 )
-from sandberth.client.files.scripts import RunningScript
+from sandberth.client.files.running import RunningScript
 from sandberth.core.errors import SandberthError
 
+# One line of `scripts.LIST`: the mode in hexadecimal, the size, the modification time and the name.
 _ENTRY = re.compile(rb"([0-9a-f]{1,4}) (\d{1,19}) (-?\d{1,10})\d* \./([^/]+)/\n")
 _MAX_TRIES = 3
 Kind = Literal["file", "folder", "link", "other"]
@@ -74,7 +75,8 @@ class AsyncFiles:
     ) -> str:
         """Return a file as text, with its line ends unchanged."""
         try:
-            return (await self.read_bytes(path, max_bytes=max_bytes, user=user, timeout=timeout)).decode(encoding)
+            content = await self.read_bytes(path, max_bytes=max_bytes, user=user, timeout=timeout)
+            return content.decode(encoding)
         except UnicodeDecodeError as error:
             raise FileError(f"{self._name}:{path} is not {encoding} text; set encoding, or use read_bytes") from error
 
@@ -99,15 +101,16 @@ class AsyncFiles:
         The file changes only once all of the content has arrived.
         """
         data = bytes_of("content", content)
-        if mode is not None and not (isinstance(mode, int) and 0 <= mode <= 0o777):
+        if mode is not None and not _is_valid_mode(mode):
             raise FileError(f"mode must be an octal number up to 0o777, such as 0o755, not {mode!r}")
         options = _write_options(mode, len(data))
-        await self._output_of(scripts.WRITE, path, *options, stdin=data, user=user, timeout=timeout)
+        await self._output_of(scripts.WRITE, path, *options, content=data, user=user, timeout=timeout)
 
     async def list(self, path: AnyPath = ".", *, user: User = None, timeout: Timeout = None) -> FileInfos:
         """Return the entries of a folder, sorted by name."""
-        entries = _ENTRY.findall(await self._output_of(scripts.LIST, path, user=user, timeout=timeout))
-        return sorted((_file_info(*entry) for entry in entries), key=lambda info: info.name)
+        output = await self._output_of(scripts.LIST, path, user=user, timeout=timeout)
+        infos = [_file_info(*fields) for fields in _ENTRY.findall(output)]
+        return sorted(infos, key=lambda info: info.name)
 
     async def upload(
         self, source: AnyPath, destination: AnyPath = ".", *, user: User = None, timeout: Timeout = None
@@ -123,14 +126,17 @@ class AsyncFiles:
             uploading = self._script(scripts.UPLOAD_FOLDER, destination, stdin=True, user=user, timeout=timeout)
             async with uploading as script:
                 goes_into_a_folder = await script.read() == b"d"
-                root = name if goes_into_a_folder else posixpath.basename(destination)
-                await script.send(archives.pack(local, None if root == "." else f"./{root}"))
+                root_name = name if goes_into_a_folder else posixpath.basename(destination)
+                archive_root = None if root_name == "." else f"./{root_name}"
+                await script.send(archives.pack(local, archive_root))
         else:
-            found = local.stat()
-            options = (*_write_options(found.st_mode & 0o777, found.st_size), name, str(int(found.st_mtime)))
+            status = local.stat()
+            mode = status.st_mode & 0o777
+            modified_at = int(status.st_mtime)
+            options = (*_write_options(mode, status.st_size), name, str(modified_at))
             uploading = self._script(scripts.WRITE, destination, *options, stdin=True, user=user, timeout=timeout)
             async with uploading as script:
-                await script.send(archives.content_of(str(local), found.st_size))
+                await script.send(archives.content_of(str(local), status.st_size))
 
     async def download(
         self, source: AnyPath, destination: AnyPath = ".", *, user: User = None, timeout: Timeout = None
@@ -138,25 +144,29 @@ class AsyncFiles:
         """Copy a file or folder out of the Sandbox, by the rules of `upload`. Only `destination` is written to."""
         target = local_path(destination)
         async with self._script(scripts.DOWNLOAD, source, user=user, timeout=timeout) as script:
-            is_folder = with_slashes(destination).endswith(("/", "/.")) or target.is_dir()
-            await script.unpack(target / copied_name(source) if is_folder else target)
+            goes_into_a_folder = with_slashes(destination).endswith(("/", "/.")) or target.is_dir()
+            if goes_into_a_folder:
+                target /= copied_name(source)
+            await script.unpack(target)
 
     async def _output_of(
         self,
         text: str,
         path: AnyPath,
         *options: str,
-        stdin: bytes | bool = False,
+        content: bytes | None = None,
         max_bytes: int = MAX_OUTPUT_BYTES,
         user: User,
         timeout: Timeout,
     ) -> bytes:
-        """Run a script that is safe to repeat, and do so if it was interrupted and has certainly ended."""
+        """Run an idempotent script with `content` as its input. Retry if it was interrupted and has been killed."""
+        stdin = content is not None
         tries = 0
         while True:
             tries += 1
             try:
-                async with self._script(text, path, *options, stdin=stdin, user=user, timeout=timeout) as script:
+                running = self._script(text, path, *options, stdin=stdin, content=content, user=user, timeout=timeout)
+                async with running as script:
                     return await script.read_all(max_bytes)
             except ExecInterrupted as error:
                 if not error.killed or tries == _MAX_TRIES:
@@ -164,16 +174,24 @@ class AsyncFiles:
 
     @asynccontextmanager
     async def _script(
-        self, text: str, path: AnyPath, *options: str, stdin: bytes | bool = False, user: User, timeout: Timeout
+        self,
+        text: str,
+        path: AnyPath,
+        *options: str,
+        stdin: bool = False,
+        content: bytes | None = None,
+        user: User,
+        timeout: Timeout,
     ) -> AsyncIterator[RunningScript]:
+        """Yield a running script. With `stdin`, its input is `content`, or else whatever the caller sends."""
         subject = f"{self._name}:{path}"
         command = Command(
             ("sh", "-c", text, "sh", remote_path(path), *options),
             self._container,
             user=user_of(user),
             timeout_seconds=seconds_of(timeout),
-            stdin=stdin is not False,
-            input=None if isinstance(stdin, bool) else stdin,
+            stdin=stdin,
+            input=content,
             purpose=f"the file call for {path}",
         )
         try:
@@ -187,11 +205,23 @@ class AsyncFiles:
             raise local_error(error, error.filename or "the copy") from error
 
 
+def _is_valid_mode(mode: object) -> bool:
+    return isinstance(mode, int) and 0 <= mode <= 0o777
+
+
 def _write_options(mode: int | None, size: int) -> tuple[str, ...]:
-    return ("" if mode is None else f"{mode:o}", str(size), f".sandberth-input-{secrets.token_hex(8)}")
+    """Return the arguments that write.sh expects after the path."""
+    octal_mode = "" if mode is None else f"{mode:o}"
+    temporary_name = f".sandberth-input-{secrets.token_hex(8)}"
+    return (octal_mode, str(size), temporary_name)
 
 
 def _file_info(mode: bytes, size: bytes, modified: bytes, name: bytes) -> FileInfo:
     bits = int(mode, 16)
-    kind = _KINDS.get(stat.S_IFMT(bits), "other")
-    return FileInfo(os.fsdecode(name), kind, int(size), stat.S_IMODE(bits), datetime.fromtimestamp(int(modified), UTC))
+    return FileInfo(
+        name=os.fsdecode(name),
+        kind=_KINDS.get(stat.S_IFMT(bits), "other"),
+        size=int(size),
+        mode=stat.S_IMODE(bits),
+        modified=datetime.fromtimestamp(int(modified), UTC),
+    )

@@ -9,42 +9,47 @@ from sandberth.client.errors import FileError, file_error
 
 AnyPath = str | os.PathLike[str]
 ON_WINDOWS = os.name == "nt"
-_OPEN_FILE = re.compile(r"/dev/(std|fd/)|/proc/\w+/fd/")
-_WINDOWS = re.compile(r"[A-Za-z]:[\\/].*|[^/]*\\[^/]*", re.DOTALL)
+_STREAM_PATH = re.compile(r"/dev/(std|fd/)|/proc/\w+/fd/")
+_WINDOWS_PATH = re.compile(r"[A-Za-z]:[\\/].*|[^/]*\\[^/]*", re.DOTALL)
+_SURROGATE = re.compile("[\ud800-\udfff]")  # Python decodes the bytes of a name that are not UTF-8 to these.
 
 
 def remote_path(path: AnyPath) -> str:
     """Return a path that starts with /, ./ or ~/, so that no program reads it as an option."""
-    text = _text(path)
-    if _WINDOWS.fullmatch(text):
+    text = _checked_text(path)
+    if _WINDOWS_PATH.fullmatch(text):
         raise FileError(f"{text} is a Windows path; a path in a Sandbox has forward slashes, such as /tmp/data")
-    if re.search("[\ud800-\udfff]", text):
+    if _SURROGATE.search(text):
         raise FileError(f"{text!r} is not UTF-8; copy the folder that contains it")
-    return "~/" if text == "~" else text if text.startswith(("/", "./", "~/")) else f"./{text}"
+    if text == "~":
+        return "~/"
+    if text.startswith(("/", "./", "~/")):
+        return text
+    return f"./{text}"
 
 
 def local_path(path: AnyPath) -> Path:
     """Return the absolute path, with ~ and links resolved."""
-    text = _text(path)
-    if not ON_WINDOWS and _WINDOWS.fullmatch(text) and not os.path.lexists(text):
+    text = _checked_text(path)
+    if not ON_WINDOWS and _WINDOWS_PATH.fullmatch(text) and not os.path.lexists(text):
         raise FileError(f"{text} is a Windows path; use forward slashes, and under WSL /mnt/c/ for C:\\")
-    # Reject paths such as /dev/stdout, because they would resolve to the file that the shell has redirected the stream
-    # to.
-    if _OPEN_FILE.match(text):
+    # A path such as /dev/stdout would resolve to the file that the shell has redirected the stream to.
+    if _STREAM_PATH.match(text):
         raise FileError(f"{text} is a stream; use `sandberth exec -i NAME -- cat` for pipes")
-    return Path(os.path.realpath(os.path.expanduser(text)))  # noqa: PTH111 - pathlib rejects names such as ~$a.docx
+    expanded = os.path.expanduser(text)  # noqa: PTH111 - pathlib rejects names such as ~$a.docx
+    return Path(os.path.realpath(expanded))
 
 
 def local_source(path: AnyPath) -> Path:
     """Return the absolute path of a local file or folder. Raises FileError if it is missing or of another type."""
-    found = local_path(path)
+    local = local_path(path)
     try:
-        found.stat()
+        local.stat()
     except OSError as error:
         raise local_error(error, path) from error
-    if not (found.is_file() or found.is_dir()):
+    if not (local.is_file() or local.is_dir()):
         raise FileError(f"{path} is neither a file nor a folder")
-    return found
+    return local
 
 
 def local_error(error: OSError, path: AnyPath) -> FileError:
@@ -63,7 +68,7 @@ def copied_name(source: AnyPath) -> str:
     return "." if name in {"", "..", "~"} else name
 
 
-def _text(path: AnyPath) -> str:
+def _checked_text(path: AnyPath) -> str:
     if not isinstance(path, str | os.PathLike):
         raise TypeError(f"a path must be a string or a Path, not {type(path).__name__}")
     text = os.fsdecode(path)

@@ -28,7 +28,7 @@ def archive(*entries):
         info.type = kind
         info.linkname = link
         info.mode = 0o6777
-        info.size = 512 * (kind == FILE)
+        info.size = 512 if kind == FILE else 0
         content += info.tobuf(tarfile.GNU_FORMAT) + b"x" * info.size
     return content + bytes(1024)
 
@@ -41,7 +41,9 @@ def test_folder_is_unchanged_after_packing_it_as_tar_and_unpacking_it_even_over_
     unpack(io.BytesIO(packed), tmp_path / "copy")
     assert describe(tmp_path / "copy") == expected
     unpack(io.BytesIO(packed), tmp_path / "copy")
-    assert describe(tmp_path / "copy") | {".": expected["."]} == expected
+    copy = describe(tmp_path / "copy")
+    copy["."] = expected["."]  # An existing destination keeps its own attributes.
+    assert copy == expected
 
 
 @pytest.mark.slow
@@ -57,10 +59,13 @@ def test_unpacking_a_tar_archive_never_changes_files_outside_the_target_folder(e
         (root / "target").mkdir(parents=True)
         (root / "kept").write_text("mine")
         before = describe(root)
-        entries = [(kind, *(path.replace("ROOT", str(root)) for path in paths)) for kind, *paths in entries]
+        entries = [
+            (kind, name.replace("ROOT", str(root)), link.replace("ROOT", str(root))) for kind, name, link in entries
+        ]
+        content = archive((FOLDER, ".", ""), *entries)
 
         with suppress(FileError, OSError):
-            unpack(io.BytesIO(archive((FOLDER, ".", ""), *entries)), root / "target")
+            unpack(io.BytesIO(content), root / "target")
 
         del before["target"]
         assert {name: facts for name, facts in describe(root).items() if not name.startswith("target")} == before

@@ -1,0 +1,102 @@
+"""Exchanges data with a running script of scripts.py, and turns its failure into a FileError."""
+
+import asyncio
+import io
+import re
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from sandberth.client.background import in_thread
+from sandberth.client.commands.execution import MAX_OUTPUT_BYTES
+from sandberth.client.commands.process import AsyncProcess
+from sandberth.client.errors import ExecInterrupted, FileTooLarge, file_error
+from sandberth.client.files import archives
+from sandberth.client.tasks import cancel
+
+_MAX_STDERR_BYTES = 20_000  # This is enough for a message that repeats a long path.
+_SHOWN_CHARACTERS = 1_000
+_UNPACK_BUFFER_BYTES = 2**18
+_SHELL_PREFIX = re.compile(r"^sh: (line )?(\d+: )?")
+
+
+class RunningScript:
+    """A script that works on `path`. Error messages call that path `subject`."""
+
+    def __init__(self, process: AsyncProcess, path: str, subject: str) -> None:
+        self._path = path
+        self._process = process
+        self._subject = subject
+        self._stderr = b""
+
+    async def read(self) -> bytes:
+        """Return the script's next chunk of stdout, or b"" once it has ended. Raises FileError if the script fails."""
+        async for chunk in self._process:
+            if chunk.stream == "stdout":
+                return chunk.data
+            self._stderr = (self._stderr + chunk.data)[:_MAX_STDERR_BYTES]
+        exit_code = await self._process.wait()
+        if exit_code == 0:
+            return b""
+        stderr = self._stderr.decode("utf-8", "replace")
+        message = _SHELL_PREFIX.sub("", stderr).strip()
+        raise file_error(self._path, self._subject, _shortened(message) or f"exit code {exit_code}")
+
+    async def read_all(self, max_bytes: int) -> bytes:
+        """Return the script's remaining stdout. Raises FileTooLarge beyond `max_bytes`."""
+        content = bytearray()
+        while data := await self.read():
+            content += data
+            if len(content) > max_bytes:
+                raise FileTooLarge(f"{self._subject} has more than {max_bytes} bytes; use download")
+        return bytes(content)
+
+    async def send(self, blocks: Iterator[bytes]) -> None:
+        """Write blocks to the script's stdin, and wait for its end. Sending stops early if the script ends."""
+
+        async def feed() -> None:
+            # Ignore an interrupted write, because the task that reads the script's output raises a more specific error.
+            with suppress(ExecInterrupted):
+                while block := await in_thread(next, blocks, b""):
+                    await self._process.write(block)
+                await self._process.close_stdin()
+
+        feeding = asyncio.create_task(feed())
+        reading = asyncio.create_task(self.read_all(_MAX_STDERR_BYTES))
+        try:
+            await asyncio.wait([feeding, reading], return_when=asyncio.FIRST_COMPLETED)
+            if not reading.done():
+                await feeding
+            await reading
+        finally:
+            await cancel(feeding, reading)
+
+    async def unpack(self, target: Path) -> None:
+        """Unpack the script's tar output to `target` in a thread. A slow disk throttles the script."""
+        data = await self.read()
+        sender, receiver = socket.socketpair()
+        sender.setblocking(False)
+
+        def unpack() -> None:
+            with receiver, io.BufferedReader(receiver.makefile("rb", buffering=0), _UNPACK_BUFFER_BYTES) as stream:
+                archives.unpack(stream, target)
+
+        unpacking = asyncio.create_task(in_thread(unpack))
+        try:
+            # Sending fails if the unpacking thread has ended and closed its socket. `await unpacking` then raises the
+            # thread's error, if any.
+            with sender, suppress(ConnectionError):
+                while data:
+                    await asyncio.get_running_loop().sock_sendall(sender, data)
+                    data = await self.read()
+        finally:
+            await asyncio.gather(unpacking, return_exceptions=True)
+        await unpacking
+        await self.read_all(MAX_OUTPUT_BYTES)
+
+
+def _shortened(message: str) -> str:
+    """Return the start of a long message, up to the end of a line, because the cause comes last in a line."""
+    end = message.find("\n", _SHOWN_CHARACTERS)
+    return message if end < 0 else message[:end]
