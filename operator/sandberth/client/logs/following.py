@@ -9,8 +9,8 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from enum import Enum, auto
 from http import HTTPStatus
@@ -24,13 +24,14 @@ from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.retries import backoff_seconds, client_pause
 
 LOG = logging.getLogger(__name__)
-TEXT = "text/plain, */*"
+ACCEPT_TEXT = "text/plain, */*"
 # A log stream is reopened after this many seconds without data, because its connection may be dead.
 _IDLE_SECONDS = 60.0
 # A log stream that stayed open this long without output counts as working, so its end is not treated as a failure.
 _WORKING_SECONDS = 2.0
 _STATUS_SECONDS = 3.0  # How long to wait for a container's exit to appear in its Pod's status.
 _NO_LOG_CODES = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND})
+_CONTAINER_STATUS_LISTS = ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses")
 
 Confirm = Callable[[], Coroutine[Any, Any, None]]
 
@@ -39,7 +40,7 @@ class LogLost(SandberthError):  # noqa: N818
     """The log was deleted before its end had been read."""
 
 
-class _Container(Enum):
+class _ContainerState(Enum):
     RUNNING = auto()
     ENDED = auto()
     RESTARTED = auto()  # The container has restarted, so the log being followed is now its `previous` log.
@@ -51,13 +52,17 @@ class _Attempt:
     """What happened to one stream."""
 
     has_output: bool = False
-    has_worked: bool = False
+    has_worked: bool = False  # Whether it had output, or stayed open for `_WORKING_SECONDS`.
     error: ApiError | Unreachable | None = None
 
     @property
     def is_rejected(self) -> bool:
         """Whether the API server or the kubelet answered that it does not have the log."""
         return isinstance(self.error, ApiError) and self.error.status in _NO_LOG_CODES
+
+    @property
+    def is_broken(self) -> bool:
+        return self.error is not None and not self.is_rejected
 
 
 async def confirmed_stream(
@@ -70,15 +75,15 @@ async def confirmed_stream(
     opened: Callable[[], None] = lambda: None,
 ) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of one log stream, unless `confirm` raises because it may come from another Pod."""
-    checks: list[asyncio.Task[None]] = []
+    checks: list[asyncio.Task[None]] = []  # It is empty until the stream has opened.
 
-    def check() -> None:
-        # The check cannot wait for the first output, which may be the program's last words before its Pod is replaced.
+    def start_check() -> None:
+        # The check cannot wait for the first output, because the Pod may be replaced right after printing it.
         checks.append(asyncio.create_task(confirm()))
         opened()
 
     try:
-        stream = connection.stream(path, params, idle_seconds=idle_seconds, accept=TEXT, opened=check)
+        stream = connection.stream(path, params, idle_seconds=idle_seconds, accept=ACCEPT_TEXT, opened=start_check)
         async with aclosing(stream):
             async for chunk in stream:
                 await checks[0]
@@ -90,7 +95,8 @@ async def confirmed_stream(
 class FollowedLog:
     """The log at `path`, with the query `params`.
 
-    `pod` is the Pod now, `read_pod` returns None once it is gone, and `confirm` raises once another Pod has its name.
+    `pod` is the Pod's current body. `read_pod` reads it again, and returns None once it is gone. `confirm` raises once
+    another Pod has its name.
     """
 
     def __init__(
@@ -109,16 +115,18 @@ class FollowedLog:
         self._read_pod = read_pod
         self._confirm = confirm
         self._retry_seconds = retry_seconds
-        self._name = str(params.get("container") or pod["spec"]["containers"][0]["name"])
-        self._uid = pod["metadata"]["uid"]
-        self._restarts = self._status(pod).get("restartCount", 0)
-        self._container = _Container.RUNNING
+        self._container_name = str(params.get("container") or pod["spec"]["containers"][0]["name"])
+        self._pod_uid = pod["metadata"]["uid"]
+        self._initial_restart_count = self._container_status(pod).get("restartCount", 0)
+        self._container_state = _ContainerState.RUNNING
         self._was_opened = False
         self._is_drained = False  # Whether the last log stream that the kubelet served ended without an error.
         self._position = LogPosition(keeps_timestamps="timestamps" in params)
         self._tail = params.get("tailLines")
-        self._is_tail_checked = self._tail is None
-        self._since = time.monotonic() - int(params["sinceSeconds"]) if "sinceSeconds" in params else None
+        self._is_tail_resolved = self._tail is None
+        self._since_at: float | None = None  # The moment that `sinceSeconds` refers to, on the monotonic clock.
+        if "sinceSeconds" in params:
+            self._since_at = time.monotonic() - int(params["sinceSeconds"])
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
         """Yield the log's bytes. Raises LogLost, Unreachable after `retry_seconds` of failures, and ApiError."""
@@ -138,10 +146,10 @@ class FollowedLog:
                 return
             # 3. Open a new log stream, unless all streams have failed for `retry_seconds`.
             failures += 1
-            text = self._position.node_error or "the node ends the stream although the container has not ended"
-            cause = attempt.error or ConnectionError(text)
+            cause = self._cause_of_end(attempt)
             pause = client_pause(cause, failures)
-            if not attempt.has_worked and time.monotonic() + pause > worked_at + self._retry_seconds:
+            give_up_at = worked_at + self._retry_seconds
+            if not attempt.has_worked and time.monotonic() + pause > give_up_at:
                 if not self._was_opened:
                     raise cause
                 text = f"the log could not be resumed within {self._retry_seconds:g} s: {cause}"
@@ -150,10 +158,16 @@ class FollowedLog:
             await asyncio.sleep(pause)
             await self._confirm()
 
+    def _cause_of_end(self, attempt: _Attempt) -> ApiError | Unreachable | ConnectionError:
+        if attempt.error is not None:
+            return attempt.error
+        text = self._position.node_error or "the node ends the stream although the container has not ended"
+        return ConnectionError(text)
+
     async def _stream(self, attempt: _Attempt) -> AsyncGenerator[bytes, None]:
         """Yield the new bytes of one stream, and record the result in `attempt`. Raise errors that would recur."""
-        gaps = self._position.gaps
-        waiting_since = math.inf
+        gaps_before = self._position.gaps
+        waiting_since = math.inf  # A stream that never opens must not count as working.
 
         def opened() -> None:
             nonlocal waiting_since
@@ -161,25 +175,27 @@ class FollowedLog:
             waiting_since = time.monotonic()
 
         try:
-            await self._check_tail()
+            await self._resolve_tail()
             self._position.begin_stream()
-            params = {**self._params(), **self._start(), "follow": "true"}
+            params = {**self._base_params(), **self._start_params(), "follow": "true"}
             stream = confirmed_stream(
                 self._connection, self._path, params, self._confirm, idle_seconds=_IDLE_SECONDS, opened=opened
             )
             async with aclosing(stream):
                 async for chunk in stream:
-                    if new := self._position.advance(chunk):
-                        if self._position.gaps > gaps and not attempt.has_output:
+                    output = self._position.advance(chunk)
+                    if output:
+                        if self._position.gaps > gaps_before and not attempt.has_output:
                             LOG.warning("the node rotated the log while it was followed, so some output may be missing")
                         attempt.has_output = True
-                        yield new
-                    if new or not self._position.node_error:
+                        yield output
+                    if output or not self._position.node_error:
                         waiting_since = time.monotonic()
         except ApiError as error:
             attempt.error = error
             # A kubelet that has just restarted rejects requests for Pods that it does not know yet.
-            if not error.is_transient and not (attempt.is_rejected and self._was_opened):
+            may_be_kubelet_restart = attempt.is_rejected and self._was_opened
+            if not error.is_transient and not may_be_kubelet_restart:
                 raise
         except Unreachable as error:
             attempt.error = error
@@ -190,83 +206,109 @@ class FollowedLog:
     async def _settle(self, attempt: _Attempt) -> bool:
         """Update what is known after a stream, and return whether the log is over. Raises LogLost."""
         node_error = self._position.node_error
-        is_broken = attempt.error is not None and not attempt.is_rejected
-        # No more output will come if a log stream that was opened after the container's exit delivered nothing.
-        if self._container is not _Container.RUNNING and not is_broken and not attempt.has_output:
+        # 1. No more output will come if a log stream that was opened after the container's exit delivered nothing.
+        was_opened_after_exit = self._container_state is not _ContainerState.RUNNING
+        if was_opened_after_exit and not attempt.is_broken and not attempt.has_output:
             if self._is_drained:
                 return True
             if node_error:
                 raise LogLost(node_error)
-        if is_broken:
+        # 2. Note whether the stream ended cleanly. One that the kubelet refused to serve changes nothing.
+        was_refused = attempt.is_rejected or bool(node_error)
+        if attempt.is_broken:
             self._is_drained = False
-        elif attempt.has_worked or not (attempt.is_rejected or node_error):
+        elif attempt.has_worked or not was_refused:
             self._is_drained = True
-        await self._update_container(_STATUS_SECONDS if attempt.error is None else 0.0)
-        if self._container is _Container.GONE:
+        # 3. Let the container's state decide. After a clean end, its exit may take a moment to show in the status.
+        wait_seconds = _STATUS_SECONDS if attempt.error is None else 0.0
+        await self._update_container_state(wait_seconds)
+        if self._container_state is _ContainerState.GONE:
             if self._is_drained:
                 return True
             raise LogLost("the stream broke, and meanwhile the Pod or its container was deleted or replaced")
-        # Fetch only the log's last line, to check whether it has already been received. Opening a new log stream would
-        # be slower, because a stream repeats all lines of the last second or two.
-        if self._is_drained and self._container is not _Container.RUNNING:
-            # Ignore a failed read of the last line, because the next log stream will meet the same error and handle it.
-            with suppress(ApiError, Unreachable):
-                return self._position.ends_with(await self._last_line({}))
-        return False
+        if self._container_state is _ContainerState.RUNNING or not self._is_drained:
+            return False
+        return await self._has_received_last_line()
 
-    async def _check_tail(self) -> None:
+    async def _has_received_last_line(self) -> bool:
+        """Fetch only that line, which is faster than a new stream that repeats the last second or two."""
+        try:
+            line = await self._last_line(start_params={})
+        except (ApiError, Unreachable):
+            return False  # The next log stream will meet the same error and handle it.
+        return self._position.ends_with(line)
+
+    async def _resolve_tail(self) -> None:
         """Replace a `tail` that selects no lines by a fixed start, because the log may grow between two streams."""
-        if not self._is_tail_checked:
-            line = await self._last_line(self._start())
-            if self._tail == 0:
-                self._position.advance(line)
-            if self._tail == 0 or not line:
-                self._tail = None
-            self._is_tail_checked = True
+        if self._is_tail_resolved:
+            return
+        last_line = await self._last_line(self._start_params())
+        if self._tail == 0:
+            self._position.advance(last_line)  # Count the line as delivered, so that the log starts after it.
+            self._tail = None
+        elif not last_line:
+            self._tail = None  # The log is still empty, so every line that comes is new.
+        self._is_tail_resolved = True
 
-    async def _last_line(self, start: Mapping[str, str | int]) -> bytes:
-        params = {**self._params(), **start, "tailLines": 1}
-        return await self._connection.list(self._path, params, timeout_seconds=None, accept=TEXT)
+    async def _last_line(self, start_params: Mapping[str, str | int]) -> bytes:
+        params = {**self._base_params(), **start_params}
+        params["tailLines"] = 1
+        return await self._connection.list(self._path, params, timeout_seconds=None, accept=ACCEPT_TEXT)
 
-    def _params(self) -> dict[str, str | int]:
-        previous = {"previous": "true"} if self._container is _Container.RESTARTED else {}
-        return {"container": self._name, "timestamps": "true", **previous}
+    def _base_params(self) -> dict[str, str | int]:
+        params: dict[str, str | int] = {"container": self._container_name, "timestamps": "true"}
+        if self._container_state is _ContainerState.RESTARTED:
+            params["previous"] = "true"
+        return params
 
-    def _start(self) -> dict[str, str | int]:
+    def _start_params(self) -> dict[str, str | int]:
         """Return the query parameters that say where the next stream starts."""
         if since_time := self._position.since_time:
             return {"sinceTime": since_time}
-        start = {} if self._tail is None else {"tailLines": self._tail}
-        if self._since is not None:
-            start["sinceSeconds"] = round(time.monotonic() - self._since)
-        return start
+        params: dict[str, str | int] = {}
+        if self._tail is not None:
+            params["tailLines"] = self._tail
+        if self._since_at is not None:
+            params["sinceSeconds"] = round(time.monotonic() - self._since_at)
+        return params
 
-    async def _update_container(self, wait_seconds: float) -> None:
+    async def _update_container_state(self, wait_seconds: float) -> None:
         """Read the container's state, and wait up to `wait_seconds` for it to end."""
         deadline = time.monotonic() + wait_seconds
         tries = 0
         while True:
-            self._container = self._state(await self._read_pod())
-            if self._container is not _Container.RUNNING or time.monotonic() >= deadline:
+            pod = await self._read_pod()
+            self._container_state = self._state_in(pod)
+            if self._container_state is not _ContainerState.RUNNING or time.monotonic() >= deadline:
                 return
             tries += 1
             await asyncio.sleep(backoff_seconds(tries, first=0.05, longest=0.25))
 
-    def _state(self, pod: Mapping[str, Any] | None) -> _Container:
-        if pod is None or pod["metadata"]["uid"] != self._uid:
-            return _Container.GONE
-        status = self._status(pod)
-        restarts = status.get("restartCount", 0) - self._restarts
+    def _state_in(self, pod: Mapping[str, Any] | None) -> _ContainerState:
+        if pod is None or pod["metadata"]["uid"] != self._pod_uid:
+            return _ContainerState.GONE
+        status = self._container_status(pod)
+        restarts = status.get("restartCount", 0) - self._initial_restart_count
         state = status.get("state") or {}
         if restarts > 0:
             # After a container restart, the log being streamed becomes the container's `previous` log. The kubelet
             # keeps only one previous log, so that log is gone once the restarted container ends too.
-            return _Container.RESTARTED if restarts == 1 and "waiting" not in state else _Container.GONE
-        has_ended = "terminated" in state or ("waiting" in state and "terminated" in (status.get("lastState") or {}))
-        is_pod_over = (pod.get("status") or {}).get("phase") in {"Succeeded", "Failed"}
-        return _Container.ENDED if has_ended or is_pod_over else _Container.RUNNING
+            if restarts == 1 and "waiting" not in state:
+                return _ContainerState.RESTARTED
+            return _ContainerState.GONE
+        last_state = status.get("lastState") or {}
+        is_waiting_to_restart = "waiting" in state and "terminated" in last_state
+        pod_status = pod.get("status") or {}
+        is_pod_over = pod_status.get("phase") in {"Succeeded", "Failed"}
+        if "terminated" in state or is_waiting_to_restart or is_pod_over:
+            return _ContainerState.ENDED
+        return _ContainerState.RUNNING
 
-    def _status(self, pod: Mapping[str, Any]) -> Mapping[str, Any]:
-        lists = ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses")
-        statuses = (each for key in lists for each in (pod.get("status") or {}).get(key) or ())
-        return next((each for each in statuses if each["name"] == self._name), {})
+    def _container_status(self, pod: Mapping[str, Any]) -> Mapping[str, Any]:
+        pod_status = pod.get("status") or {}
+        for key in _CONTAINER_STATUS_LISTS:
+            statuses: Sequence[Mapping[str, Any]] = pod_status.get(key) or ()
+            for status in statuses:
+                if status["name"] == self._container_name:
+                    return status
+        return {}

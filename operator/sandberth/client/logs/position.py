@@ -12,12 +12,12 @@ Source: k8s.io/cri-client, package logs.
 import re
 from datetime import UTC, datetime, timedelta
 
-_LINE_START = re.compile(rb"\n(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}(?:Z|[+-]\d\d:\d\d)) ")
+_LINE_START = re.compile(rb"\n(?P<time>\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}(?:Z|[+-]\d\d:\d\d)) ")
 _SAMPLE_BYTES = 4_096
 _MAX_ERROR_BYTES = 1_024
 # Timestamps in a log can be slightly out of order, so a resumed log stream starts this long before the newest timestamp
 # received.
-_DISORDER = timedelta(seconds=1)
+_MAX_DISORDER = timedelta(seconds=1)
 
 
 class LogPosition:
@@ -45,14 +45,17 @@ class LogPosition:
         """The `sinceTime` for the next stream, or None if no line with a timestamp has arrived."""
         if not self._anchor_time:
             return None
-        moment = datetime.fromisoformat(self._anchor_time.decode()) - _DISORDER
+        moment = datetime.fromisoformat(self._anchor_time.decode()) - _MAX_DISORDER
         return moment.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
     @property
     def node_error(self) -> str:
         """After a stream has ended, the error that the kubelet appended to it without a timestamp, or ""."""
         _, newline, rest = self._held[-_MAX_ERROR_BYTES:].rpartition(b"\n")
-        return rest.decode("utf-8", "replace") if newline and not rest[:1].isdigit() else ""
+        may_be_a_timestamp = rest[:1].isdigit()
+        if not newline or may_be_a_timestamp:
+            return ""
+        return rest.decode("utf-8", "replace")
 
     def ends_with(self, line: bytes) -> bool:
         """Return whether `line`, which has a timestamp, is the anchor and nothing has arrived after it."""
@@ -60,6 +63,7 @@ class LogPosition:
 
     def advance(self, chunk: bytes) -> bytes:
         """Take the next chunk of the stream, and return the bytes in it that have not been delivered yet."""
+        # Throughout, the first byte of `text` is not new. It only shows whether the second one starts a line.
         text = self._held + chunk
         if self._is_searching:
             text = self._from_anchor(text)
@@ -67,18 +71,25 @@ class LogPosition:
                 return b""
         skipped = min(self._skip_bytes, len(text) - 1)
         self._skip_bytes -= skipped
-        text = self._hold_undecided(text[skipped:])
-        parts = _LINE_START.split(text)
+        text = self._hold_back_undecided(text[skipped:])
+        parts = _LINE_START.split(text)  # The contents of lines alternate with timestamps.
+        contents = parts[::2]
+        timestamps = parts[1::2]
+        self._record(text, newest_time=max(timestamps, default=b""))
+        output = text if self._keeps_timestamps else b"\n".join(contents)
+        return output[1:]
+
+    def _record(self, text: bytes, newest_time: bytes) -> None:
+        """Count the new bytes of `text` as received. If it has a newer timestamp, that line becomes the anchor."""
         start = 1
-        newest = max(parts[1::2], default=b"")
-        if newest > self._anchor_time:
-            start = text.index(b"\n" + newest) + 1
-            self._anchor_time = newest
+        if newest_time > self._anchor_time:
+            start = text.index(b"\n" + newest_time) + 1
+            self._anchor_time = newest_time
             self._sample = b""
             self._received_bytes = 0
-        self._sample += text[start : start + _SAMPLE_BYTES - len(self._sample)]
+        missing_sample_bytes = _SAMPLE_BYTES - len(self._sample)
+        self._sample += text[start : start + missing_sample_bytes]
         self._received_bytes += len(text) - start
-        return (text if self._keeps_timestamps else b"\n".join(parts[::2]))[1:]
 
     def _from_anchor(self, text: bytes) -> bytes:
         """Return a newline and the text from the anchor on, or b"" if the anchor has not arrived yet."""
@@ -86,19 +97,27 @@ class LogPosition:
         # long line in several parts, and `sinceTime` may have filtered out the preceding line's last part.
         start = text.find(self._sample)
         if start < 0:
-            newer = next((line for line in _LINE_START.finditer(text) if line[1] > self._anchor_time), None)
+            newer = self._first_line_after_anchor(text)
             if newer is None:
                 self._held = text[-_SAMPLE_BYTES:]
                 return b""
+            # The stream has passed the anchor's time without the anchor, so continue at the newer line.
             self.gaps += 1
-            start = newer.start(1)
+            start = newer.start("time")
             self._skip_bytes = 0
         self._is_searching = False
         return b"\n" + text[start:]
 
-    def _hold_undecided(self, text: bytes) -> bytes:
+    def _first_line_after_anchor(self, text: bytes) -> re.Match[bytes] | None:
+        for line_start in _LINE_START.finditer(text):
+            if line_start["time"] > self._anchor_time:
+                return line_start
+        return None
+
+    def _hold_back_undecided(self, text: bytes) -> bytes:
         """Return the text without a last line that may be the start of a timestamp or an error of the kubelet."""
         newline = text.rfind(b"\n", -_MAX_ERROR_BYTES)
-        end = newline + 1 if newline >= 0 and not _LINE_START.match(text, newline) else len(text)
+        is_last_line_undecided = newline >= 0 and not _LINE_START.match(text, newline)
+        end = newline + 1 if is_last_line_undecided else len(text)
         self._held = text[end - 1 :]
         return text[:end]

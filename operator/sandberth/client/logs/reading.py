@@ -8,7 +8,7 @@ from functools import partial
 
 from sandberth.client.errors import Forbidden, SandboxNotFound, about_the_pod
 from sandberth.client.locating import Locator, Pod
-from sandberth.client.logs.following import TEXT, FollowedLog, LogLost, confirmed_stream
+from sandberth.client.logs.following import ACCEPT_TEXT, FollowedLog, LogLost, confirmed_stream
 from sandberth.client.milestones import Snapshot
 from sandberth.client.requests import Requests
 from sandberth.kube.api.client import Client as Connection
@@ -49,50 +49,53 @@ class Logs:
 
     async def _read(self, pod: Pod) -> str:
         async def send(connection: Connection) -> bytes:
-            return await connection.list(f"{pod.path}/log", self._params, timeout_seconds=None, accept=TEXT)
+            return await connection.list(f"{pod.path}/log", self._params, timeout_seconds=None, accept=ACCEPT_TEXT)
 
         try:
             content = await self._requests.send(
                 "get", "pods/log", self._namespace, send, name=self._name, needs_slot=False
             )
         except ApiError as error:
-            better = about_the_pod(error, self._namespace, self._name)
-            if better is error:
+            translated = about_the_pod(error, self._namespace, self._name)
+            if translated is error:
                 raise
-            raise better from error
+            raise translated from error
         await self._locator.confirm(pod)
         return content.decode("utf-8", "replace")
 
     async def follow(self) -> AsyncGenerator[str, None]:
         """Yield log lines without newlines until the container ends. A broken stream is resumed."""
-        begun = bytearray()
+        unfinished = bytearray()
         async with aclosing(self.chunks(follow=True)) as chunks:
             async for chunk in chunks:
-                begun += chunk
+                unfinished += chunk
                 if b"\n" in chunk:
-                    *lines, begun = begun.split(b"\n")
+                    lines = unfinished.split(b"\n")
+                    unfinished = lines.pop()
                     for line in lines:
                         yield line.decode("utf-8", "replace")
-        if begun:
-            yield begun.decode("utf-8", "replace")
+        if unfinished:
+            yield unfinished.decode("utf-8", "replace")
 
     async def chunks(self, *, follow: bool) -> AsyncGenerator[bytes, None]:
         async def start(pod: Pod) -> tuple[bytes, AsyncGenerator[bytes, None]]:
             chunks = self._chunks(pod, follow=follow)
             # The log is not requested until its first chunk is read. Read that chunk here, so that `with_pod` can retry
             # if the Pod is missing.
-            return await anext(chunks, b""), chunks
+            first = await anext(chunks, b"")
+            return first, chunks
 
-        first, others = await self._locator.with_pod(start)
-        async with aclosing(others):
+        first, rest = await self._locator.with_pod(start)
+        async with aclosing(rest):
             if first:
                 yield first
-            async for chunk in others:
+            async for chunk in rest:
                 yield chunk
 
     async def _chunks(self, pod: Pod, *, follow: bool) -> AsyncGenerator[bytes, None]:
         try:
-            async with aclosing(await self._open(pod, follow=follow)) as chunks:
+            chunks = await self._open(pod, follow=follow)
+            async with aclosing(chunks):
                 async for chunk in chunks:
                     yield chunk
         except LogLost as error:
@@ -109,21 +112,23 @@ class Logs:
         connection = await self._requests.connection()
         path = f"{pod.path}/log"
         confirm = partial(self._locator.confirm, pod)
-        if follow:
-            try:
-                body = pod.body or await self._locator.body_of(pod)
-            except Forbidden as error:
-                LOG.warning("the log will end early if its stream breaks, because %s", error.message)
-            else:
-                if body is None:
-                    raise SandboxNotFound(self._namespace, self._name, "has no Pod", reason="NotFound")
-                return FollowedLog(
-                    connection,
-                    path,
-                    self._params,
-                    pod=body,
-                    read_pod=lambda: self._locator.body_of(pod),
-                    confirm=confirm,
-                    retry_seconds=self._requests.timeout_seconds,
-                ).chunks()
-        return confirmed_stream(connection, path, {**self._params, "follow": str(follow).lower()}, confirm)
+        params = {**self._params, "follow": str(follow).lower()}
+        if not follow:
+            return confirmed_stream(connection, path, params, confirm)
+        try:
+            body = pod.body or await self._locator.body_of(pod)
+        except Forbidden as error:
+            LOG.warning("the log will end early if its stream breaks, because %s", error.message)
+            return confirmed_stream(connection, path, params, confirm)
+        if body is None:
+            raise SandboxNotFound(self._namespace, self._name, "has no Pod", reason="NotFound")
+        log = FollowedLog(
+            connection,
+            path,
+            self._params,
+            pod=body,
+            read_pod=lambda: self._locator.body_of(pod),
+            confirm=confirm,
+            retry_seconds=self._requests.timeout_seconds,
+        )
+        return log.chunks()

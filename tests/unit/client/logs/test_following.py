@@ -15,7 +15,9 @@ from tests.scripted_server import document, scripted_server, status, stream
 from tests.unit.client.logs.test_position import START, stamp
 from tests.unit.client.test_requests import a_sandbox
 
-ONE, TWO, THREE = (stamp(START + timedelta(seconds=n)) + b"%d\n" % n for n in (1, 2, 3))
+ONE = stamp(START + timedelta(seconds=1)) + b"1\n"
+TWO = stamp(START + timedelta(seconds=2)) + b"2\n"
+THREE = stamp(START + timedelta(seconds=3)) + b"3\n"
 NOT_FOUND = document(status(404, "NotFound"), status=404)
 FORBIDDEN = document(status(403, "Forbidden"), status=403)
 KUBELET_DOWN = document(status(500, "InternalError", "dial tcp: connection refused"), status=500)
@@ -81,7 +83,8 @@ def follow(server, sandbox):
 def starts(server):
     """Return where each followed stream was asked to start."""
     keys = ("sinceTime", "sinceSeconds", "tailLines", "previous")
-    return [{key: each[key] for key in keys if key in each} for each in server.queries(watch=False) if "follow" in each]
+    followed = [query for query in server.queries(watch=False) if "follow" in query]
+    return [{key: query[key] for key in keys if key in query} for query in followed]
 
 
 async def test_followed_log_reassembles_lines_split_across_chunks(server, sandbox, log):
@@ -101,10 +104,7 @@ async def test_client_does_not_reconnect_to_a_followed_log_after_the_container_h
 
 async def test_followed_log_resumes_in_the_middle_of_a_line_after_a_cut_connection(server, follow, log):
     output = await follow(
-        *(RUNNING, log(ONE, TWO[:-1], then="reset")),
-        *(RUNNING, log(ONE, TWO, THREE)),
-        *(ENDED, log(THREE)),
-        since_seconds=60,
+        RUNNING, log(ONE, TWO[:-1], then="reset"), RUNNING, log(ONE, TWO, THREE), ENDED, log(THREE), since_seconds=60
     )
 
     assert output == b"1\n2\n3\n"
@@ -112,18 +112,17 @@ async def test_followed_log_resumes_in_the_middle_of_a_line_after_a_cut_connecti
 
 
 async def test_followed_log_resumes_after_a_restart_of_the_kubelet(follow, log):
-    output = await follow(
-        *(RUNNING, log(ONE)),
-        *(RUNNING, KUBELET_DOWN),
-        *(RUNNING, NOT_FOUND),
-        *(RUNNING, log(ONE, TWO), ENDED, log(TWO)),
-    )
+    restart = [RUNNING, KUBELET_DOWN, RUNNING, NOT_FOUND]
+
+    output = await follow(RUNNING, log(ONE), *restart, RUNNING, log(ONE, TWO), ENDED, log(TWO))
 
     assert output == b"1\n2\n"
 
 
 async def test_followed_log_of_an_exited_container_is_complete_even_if_the_server_ends_the_response_early(follow, log):
-    output = await follow(*(ENDED, log(ONE)), *(ENDED, log(TWO)), log(ONE, TWO), *(ENDED, log(TWO)))
+    early_end = [log(ONE), ENDED, log(TWO)]  # The client then asks for the last line, and finds that it lacks it.
+
+    output = await follow(ENDED, *early_end, log(ONE, TWO), ENDED, log(TWO))
 
     assert output == b"1\n2\n"
 
@@ -144,7 +143,7 @@ async def test_followed_log_loses_no_new_lines_if_the_connection_breaks_before_a
     server, follow, log, *, tail, existing, start
 ):
     output = await follow(
-        *(RUNNING, log(existing), log(then="reset")), *(RUNNING, log(existing, TWO, THREE), NOT_FOUND), tail=tail
+        RUNNING, log(existing), log(then="reset"), RUNNING, log(existing, TWO, THREE), NOT_FOUND, tail=tail
     )
 
     assert output == b"2\n3\n"
@@ -152,9 +151,7 @@ async def test_followed_log_loses_no_new_lines_if_the_connection_breaks_before_a
 
 
 async def test_followed_log_does_not_apply_the_tail_option_again_when_it_reconnects(server, follow, log):
-    output = await follow(
-        *(RUNNING, log(TWO), log(TWO, then="reset")), *(RUNNING, log(ONE, TWO, THREE), NOT_FOUND), tail=1
-    )
+    output = await follow(RUNNING, log(TWO), log(TWO, then="reset"), RUNNING, log(ONE, TWO, THREE), NOT_FOUND, tail=1)
 
     assert output == b"2\n3\n"
     assert starts(server) == [{"tailLines": "1"}, {"sinceTime": "2030-01-01T12:00:01Z"}]
@@ -202,9 +199,10 @@ async def test_client_stops_reconnecting_to_a_followed_log_after_the_request_tim
     follow, log, chunks, cause
 ):
     failure = KUBELET_DOWN if chunks is None else log(*chunks)
+    retries = [RUNNING, failure] * 10
 
     with pytest.raises(Unreachable, match=f"could not be resumed within 2 s: .*{cause}"):
-        await follow(RUNNING, log(ONE), *(RUNNING, failure) * 10)
+        await follow(RUNNING, log(ONE), *retries)
 
 
 async def test_following_the_log_of_a_container_that_has_not_started_raises_instead_of_waiting(follow):

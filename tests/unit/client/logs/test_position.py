@@ -23,7 +23,9 @@ def served(entries: list[Entry], since_time: str | None = None) -> bytes:
     is_new_line = True
     for moment, content in entries:
         if since_time is None or moment >= datetime.fromisoformat(since_time):
-            parts += [stamp(moment) * is_new_line, content]
+            if is_new_line:
+                parts.append(stamp(moment))
+            parts.append(content)
         is_new_line = content.endswith(b"\n")
     return b"".join(parts)
 
@@ -42,8 +44,10 @@ def logs(draw: st.DrawFn) -> list[Entry]:
     entries = []
     clock = START
     for content in draw(st.lists(contents, max_size=12)):
-        clock += timedelta(milliseconds=draw(st.sampled_from([0, 0, 1, 999, 3000])))
-        entries.append((clock - timedelta(milliseconds=draw(st.sampled_from([0, 0, 2]))), content))
+        step_ms = draw(st.sampled_from([0, 0, 1, 999, 3000]))
+        disorder_ms = draw(st.sampled_from([0, 0, 2]))
+        clock += timedelta(milliseconds=step_ms)
+        entries.append((clock - timedelta(milliseconds=disorder_ms), content))
     return entries
 
 
@@ -59,7 +63,10 @@ def test_followed_log_delivers_every_byte_exactly_once_wherever_the_connection_b
         stream = served(entries, position.since_time)
         output += read(position, stream[: round(share * len(stream))], size)
 
-    assert output == (served(entries) if keeps_timestamps else b"".join(content for _, content in entries))
+    if keeps_timestamps:
+        assert output == served(entries)
+    else:
+        assert output == b"".join(content for _, content in entries)
     assert position.gaps == 0
 
 
