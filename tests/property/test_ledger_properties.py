@@ -3,6 +3,9 @@
 The model sees only the events, and applies three rules. A reservation holds capacity until its create has a response,
 whatever its Pods do meanwhile. A Pod holds capacity from its response or first event until it is seen to end, or until
 the cache passes its version without showing it. A reported attempt counts if nothing else is known of it.
+
+`make prove` compares the accounting modes with the truth only once all events have arrived. This model checks their
+exact values after every step, and so finds faults that the next report would hide.
 """
 
 from collections import defaultdict
