@@ -19,8 +19,8 @@ V4: Final = "v4.channel.k8s.io"
 PROTOCOLS: Final = (V5, V4)
 NOT_FOUND_EXIT_CODE = 127  # Shells also exit with 127 when a command is not found.
 NOT_EXECUTABLE_EXIT_CODE = 126
-_PIECE_BYTES = 32_768
-_CLOSE = 255
+_MAX_CHUNK_BYTES = 32_768
+_CLOSE_SIGNAL = 255
 
 
 class Channel(IntEnum):
@@ -43,19 +43,27 @@ class NotStarted(ExecError):  # noqa: N818
 
 def query_of(command: Sequence[str], container: str, *, stdin: bool, tty: bool = False) -> list[tuple[str, str]]:
     """Return the query parameters of an exec or attach request. With a terminal, stderr is merged into stdout."""
-    streams = [("stdout", "true"), ("tty" if tty else "stderr", "true"), *([("stdin", "true")] if stdin else [])]
-    named = [("container", container)] if container else []
-    return [*(("command", word) for word in command), *named, *streams]
+    query = [("command", word) for word in command]
+    if container:
+        query.append(("container", container))
+    query.append(("stdout", "true"))
+    if tty:
+        query.append(("tty", "true"))
+    else:
+        query.append(("stderr", "true"))
+    if stdin:
+        query.append(("stdin", "true"))
+    return query
 
 
 def input_messages(data: bytes) -> Iterator[bytes]:
-    for start in range(0, len(data), _PIECE_BYTES):
-        yield bytes([Channel.STDIN]) + data[start : start + _PIECE_BYTES]
+    for start in range(0, len(data), _MAX_CHUNK_BYTES):
+        yield bytes([Channel.STDIN]) + data[start : start + _MAX_CHUNK_BYTES]
 
 
 def end_of_input() -> bytes:
     """Return the websocket message that closes stdin. Only protocol version 5 supports it."""
-    return bytes([_CLOSE, Channel.STDIN])
+    return bytes([_CLOSE_SIGNAL, Channel.STDIN])
 
 
 def resize(columns: int, rows: int) -> bytes:
@@ -73,18 +81,27 @@ def exit_code_of(content: bytes) -> int:
         raise ExecError(f"the exit status of the command cannot be read: {content[:200]!r}") from error
     if status.get("status") == "Success":
         return 0
-    causes = (status.get("details") or {}).get("causes") or ()
-    codes = [cause.get("message") for cause in causes if cause.get("reason") == "ExitCode"]
-    if status.get("reason") == "NonZeroExitCode" and codes and str(codes[0]).lstrip("-").isdigit():
-        return int(codes[0])
+    if (code := _nonzero_exit_code(status)) is not None:
+        return code
     message = str(status.get("message") or "no message")
     if code := start_error_code(message):
         raise NotStarted(message, code)
     raise ExecError(message)
 
 
+def _nonzero_exit_code(status: dict[str, Any]) -> int | None:
+    """Return the exit code in a failure Status, or None if the failure is not the command's own exit."""
+    details = status.get("details") or {}
+    causes = details.get("causes") or ()
+    codes = [cause.get("message") for cause in causes if cause.get("reason") == "ExitCode"]
+    if status.get("reason") != "NonZeroExitCode" or not codes:
+        return None
+    is_number = str(codes[0]).lstrip("-").isdigit()
+    return int(codes[0]) if is_number else None
+
+
 def cause_in(content: bytes) -> str:
-    """Return why a shell has ended that was not meant to, from the Status on the error channel."""
+    """Return why a shell ended unexpectedly, from the Status on the error channel."""
     try:
         exit_code = exit_code_of(content)
     except ExecError as error:
@@ -103,7 +120,8 @@ def is_missing(program: str, message: str) -> bool:
 
 def start_error_code(message: str) -> int | None:
     """Return a shell's exit code for the runtime's message about a program that cannot start, else None."""
-    if ("executable file" in message and "not found" in message) or "no such file or directory" in message:
+    is_not_in_path = "executable file" in message and "not found" in message
+    if is_not_in_path or "no such file or directory" in message:
         return NOT_FOUND_EXIT_CODE
     if "permission denied" in message or "exec format error" in message or "is a directory" in message:
         return NOT_EXECUTABLE_EXIT_CODE

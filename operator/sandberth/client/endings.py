@@ -24,7 +24,9 @@ class Ending:
 def of_deleted_sandbox(last_read: Snapshot) -> Ending:
     lifetime = last_read.manifest.get("spec", {}).get("lifetime") or {}
     may_have_expired = "shutdownTime" in lifetime and lifetime.get("shutdownPolicy") == "Delete"
-    return Ending(_DELETED, "it was deleted" + ", by a user or because it had expired" * may_have_expired)
+    if may_have_expired:
+        return Ending(_DELETED, "it was deleted, by a user or because it had expired")
+    return Ending(_DELETED, "it was deleted")
 
 
 def of_sandbox(sandbox: Snapshot) -> Ending | None:
@@ -39,7 +41,7 @@ def of_sandbox(sandbox: Snapshot) -> Ending | None:
 
 
 def of_pod(pod: Mapping[str, Any] | None, container: str) -> Ending | None:
-    """Return the ending that a Pod shows for a container, or None if that seems to run. `pod` is None if it is gone."""
+    """Return why a Pod's container has ended, or None if it seems to be running. `pod` is None if it is gone."""
     if pod is None:
         return Ending(_POD_LOST, "its Pod was deleted")
     return of_disruption(pod) or _of_container(pod["status"], container)
@@ -55,20 +57,34 @@ def of_disruption(pod: Mapping[str, Any]) -> Ending | None:
     for condition in status.get("conditions") or ():
         if condition["type"] == "DisruptionTarget" and condition["status"] == "True":
             return _ending("its Pod was evicted", condition)
-    return Ending(_POD_LOST, "its Pod was deleted") if pod["metadata"].get("deletionTimestamp") else None
+    if pod["metadata"].get("deletionTimestamp"):
+        return Ending(_POD_LOST, "its Pod was deleted")
+    return None
 
 
-def _of_container(status: Mapping[str, Any], container: str) -> Ending | None:
-    statuses = [*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ())]
-    own: Mapping[str, Any] = next((each for each in statuses if each["name"] == container), {})
-    state = own.get("state") or {}
-    if "running" not in state and (ended := state.get("terminated") or (own.get("lastState") or {}).get("terminated")):
-        return _ending(f"its container exited with code {ended['exitCode']}", ended)
-    if status.get("phase") == "Pending" and "running" not in state:
+def _of_container(pod_status: Mapping[str, Any], container: str) -> Ending | None:
+    status = _container_status(pod_status, container)
+    state = status.get("state") or {}
+    if "running" in state:
+        return None
+    last_state = status.get("lastState") or {}
+    terminated = state.get("terminated") or last_state.get("terminated")
+    if terminated:
+        return _ending(f"its container exited with code {terminated['exitCode']}", terminated)
+    if pod_status.get("phase") == "Pending":
         return Ending(_POD_LOST, "its Pod has not started, or was replaced")
     return None
 
 
-def _ending(what: str, source: Mapping[str, Any]) -> Ending:
-    details = ", ".join(filter(None, (source.get("reason"), source.get("message"))))
-    return Ending(source.get("reason", ""), f"{what} ({details})" if details else what)
+def _container_status(pod_status: Mapping[str, Any], container: str) -> Mapping[str, Any]:
+    """Return the status of a container or init container, or an empty one if the Pod reports none."""
+    statuses = pod_status.get("containerStatuses") or ()
+    init_statuses = pod_status.get("initContainerStatuses") or ()
+    return next((status for status in (*statuses, *init_statuses) if status["name"] == container), {})
+
+
+def _ending(summary: str, source: Mapping[str, Any]) -> Ending:
+    """Build an ending from the `reason` and `message` of a Pod status, a condition or a container state."""
+    reason = source.get("reason", "")
+    details = ", ".join(part for part in (reason, source.get("message")) if part)
+    return Ending(reason, f"{summary} ({details})" if details else summary)

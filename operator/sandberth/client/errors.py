@@ -34,7 +34,7 @@ SandberthError
 import errno
 import re
 from collections.abc import Mapping
-from typing import Any, Self
+from typing import Self
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
@@ -47,8 +47,8 @@ _FIELD = re.compile(r"((?:spec|metadata)[\w.\[\]]*): (.*)", re.DOTALL)
 # Matches the API server's "Invalid value" prefix if no useful value follows it. A validation rule over several fields
 # prints no value, and a rule on a quantity always prints "".
 _INVALID_VALUE = re.compile(r'^Invalid value: (?:"": |(?!"))')
-_SHOWN_OUTPUT = 2_000
-_SIMULATED = (
+_MAX_OUTPUT_SHOWN = 2_000
+_ON_SIMULATED_NODE = (
     "is on a node without an address, which is usually a simulated one. Simulated nodes run nothing; "
     "`make kind` starts a cluster with real ones"
 )
@@ -130,8 +130,11 @@ class CommandFailed(ExecError):  # noqa: N818
     def __init__(
         self, command: tuple[str, ...], exit_code: int, stdout: str, stderr: str, out_of_memory: str | None = None
     ) -> None:
-        said = (stderr or stdout).strip()[-_SHOWN_OUTPUT:]
-        super().__init__(f"{command[0]} ended with exit code {exit_code}" + (f": {said}" if said else ""))
+        message = f"{command[0]} ended with exit code {exit_code}"
+        output = (stderr or stdout).strip()
+        if output:
+            message += f": {output[-_MAX_OUTPUT_SHOWN:]}"
+        super().__init__(message)
         self.command = command
         self.exit_code = exit_code
         self.stdout = stdout
@@ -262,11 +265,15 @@ _FILE_ERRORS: dict[str, type[FileError]] = {
 }
 
 
-def file_error(path: str, subject: str, said: str) -> FileError:
-    """Return the error for what a program or the system said about a file. A line's end decides the class."""
-    ends = (line.rpartition(": ")[2] for line in said.splitlines())
-    cause = next((end for end in ends if end in _FILE_ERRORS), "")
-    error = _FILE_ERRORS.get(cause, FileError)(f"{subject}: {said}")
+def file_error(path: str, subject: str, output: str) -> FileError:
+    """Return the error for a program's or the system's message about a file.
+
+    The class depends on the first line that ends in a known `strerror` text, as in "cat: x: Permission denied".
+    """
+    suffixes = (line.rpartition(": ")[2] for line in output.splitlines())
+    cause = next((suffix for suffix in suffixes if suffix in _FILE_ERRORS), "")
+    error_class = _FILE_ERRORS.get(cause, FileError)
+    error = error_class(f"{subject}: {output}")
     if isinstance(error, OSError):
         error.filename = path
         error.strerror = cause
@@ -283,41 +290,62 @@ def fields_of(error: ApiError) -> dict[str, str]:
     """Map each invalid field's path to its error in the API server's response. The path is "" if no field is named."""
     denial = denial_of(error)
     if denial is not None:
-        named = _FIELD.match(denial)
-        return {named[1]: _INVALID_VALUE.sub("", named[2])} if named else {"": denial}
-    causes: list[Mapping[str, Any]] = [cause for cause in error.details.get("causes") or () if isinstance(cause, dict)]
-    found: dict[str, str] = {}
-    for cause in causes:
-        field = str(cause.get("field") or "")
-        message = _INVALID_VALUE.sub("", str(cause.get("message") or "").strip())
-        if message and field != "<nil>" and message not in found.get(field, ""):
-            found[field] = f"{found[field]}, {message}" if field in found else message
-    if not any(found) and error.message:
-        # Errors from admission policies and JSON decoding list no fields, so return the whole message, which names
-        # them.
+        return _fields_of_denial(denial)
+    fields = _fields_of_causes(error)
+    names_a_field = any(field != "" for field in fields)
+    if not names_a_field and error.message:
+        # Errors from admission policies and JSON decoding list no fields, but their message names them.
         return {"": error.message}
-    return found
+    return fields
+
+
+def _fields_of_denial(denial: str) -> dict[str, str]:
+    match = _FIELD.match(denial)
+    if match is None:
+        return {"": denial}
+    field, message = match.groups()
+    return {field: _INVALID_VALUE.sub("", message)}
+
+
+def _fields_of_causes(error: ApiError) -> dict[str, str]:
+    """Group the messages in `details.causes` by field, without duplicates."""
+    fields: dict[str, str] = {}
+    for cause in error.details.get("causes") or ():
+        if not isinstance(cause, dict):
+            continue
+        field = str(cause.get("field") or "")
+        raw_message = str(cause.get("message") or "").strip()
+        message = _INVALID_VALUE.sub("", raw_message)
+        if not message or field == "<nil>":
+            continue
+        if field not in fields:
+            fields[field] = message
+        elif message not in fields[field]:
+            fields[field] += f", {message}"
+    return fields
 
 
 def explain_outdated(fields: Mapping[str, str]) -> Mapping[str, str]:
     """Return the errors of a Sandbox's fields, reworded if the cause is an installation that predates a field."""
     text = " ".join(f"{field}: {message}" for field, message in fields.items())
     outdated = {}
-    for new in NEW_FIELDS:
-        if f'unknown field "{new.path}"' in text:
-            outdated[new.path] = f"the cluster's CRDs do not know this field; {_UPGRADE}"
-        elif f"[{new.annotation}]" in text:
-            outdated[new.path] = OUTDATED_OPERATOR
+    for new_field in NEW_FIELDS:
+        if f'unknown field "{new_field.path}"' in text:
+            outdated[new_field.path] = f"the cluster's CRDs do not know this field; {_UPGRADE}"
+        elif f"[{new_field.annotation}]" in text:
+            outdated[new_field.path] = OUTDATED_OPERATOR
     return outdated or fields
 
 
 def about_the_pod(error: SandberthError, namespace: str, name: str) -> SandberthError:
     """Translate an error about a Pod into one about its Sandbox. Return other errors unchanged."""
-    if isinstance(error, ApiError) and error.not_found:
+    if not isinstance(error, ApiError):
+        return error
+    if error.not_found:
         text = f"has no Pod: {error.message}"
         return SandboxNotFound(namespace, name, text, reason="NotFound", message=error.message)
-    if isinstance(error, ApiError) and error.node_lacks_address:
-        return SandboxNotRunning(namespace, name, _SIMULATED, message=error.message)
-    if isinstance(error, ApiError) and error.status == 400:
+    if error.node_lacks_address:
+        return SandboxNotRunning(namespace, name, _ON_SIMULATED_NODE, message=error.message)
+    if error.status == 400:
         return SandboxNotRunning(namespace, name, f"has no running container: {error.message}", message=error.message)
     return error

@@ -20,9 +20,11 @@ class Exit:
 def exit_of(pod: Mapping[str, Any], container: str) -> Exit | None:
     """Return how a container ended, or None if it has not. A program that cannot start gets code 127 or 126."""
     for status in pod["status"].get("containerStatuses") or ():
-        if status["name"] == container and (ended := status["state"].get("terminated")):
-            reason = ended.get("reason", "")
-            message = ended.get("message", "")
-            code = start_error_code(message) if reason in START_ERRORS else None
-            return Exit(code or ended["exitCode"], reason, message)
+        if status["name"] != container:
+            continue
+        if terminated := status["state"].get("terminated"):
+            reason = terminated.get("reason", "")
+            message = terminated.get("message", "")
+            shell_code = start_error_code(message) if reason in START_ERRORS else None
+            return Exit(shell_code or terminated["exitCode"], reason, message)
     return None

@@ -9,7 +9,7 @@ import secrets
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import Annotated, Any, Literal, TypedDict, cast, get_args
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict, cast, get_args
 
 import msgspec
 from pydantic import Field, InstanceOf, StrictFloat, StrictInt, TypeAdapter
@@ -23,7 +23,7 @@ from sandberth.kube.shorthand import parse_tolerations
 
 # The kubelet's folder name NAMESPACE_NAME_UID is limited to 255 characters, and the UID takes 36.
 MAX_PATH_LENGTH = 217
-_LETTERS = "bcdfghjklmnpqrstvwxz2456789"  # Without vowels, a random suffix cannot spell a word.
+_SUFFIX_LETTERS = "bcdfghjklmnpqrstvwxz2456789"  # Without vowels, a random suffix cannot spell a word.
 _SUFFIX_LENGTH = 10
 _MIN_SIZE_BYTES = 2**20  # The Sandbox CRD rejects a memory or disk size below 1Mi.
 
@@ -83,8 +83,9 @@ class SandboxFields(TypedDict, total=False):
     annotations: Mapping[str, str]
 
 
-_KNOWN = frozenset(SandboxFields.__annotations__)
-_SPELLING = {  # Maps each keyword argument to the section of the Sandbox spec and the field that it sets.
+_ARGUMENTS = frozenset(SandboxFields.__annotations__)
+# Maps a keyword argument to the section of the spec and the field that it sets. The section "" is the spec itself.
+_SPEC_FIELDS = {
     "image": ("", "image"),
     "command": ("", "command"),
     "args": ("", "args"),
@@ -109,37 +110,58 @@ _SPELLING = {  # Maps each keyword argument to the section of the Sandbox spec a
     "ttl_seconds_after_finished": ("lifetime", "ttlSecondsAfterFinished"),
     "start_deadline_seconds": ("lifetime", "startDeadlineSeconds"),
 }
-_SIZES = ("memory", "memory_limit", "ephemeral_storage")
-_Type = tuple[TypeAdapter[Any], str]
-_TEXT: _Type = TypeAdapter(str), "a text"
-# Maps each non-string argument of a new Sandbox to its type validator and the type's name for error messages.
-_TYPES: dict[str, _Type] = {
-    argument: (TypeAdapter(cast("Any", kind), config={"defer_build": True}), wanted)
-    for arguments, kind, wanted in (
-        (("command", "args"), list[str], "a list of words"),
-        (("image_pull_secrets",), list[str], "a list of names"),
-        (("env",), dict[str, str | None] | list[dict[str, Any]], "a dict of strings, or a list of dicts"),
-        (("ports",), list[int | dict[str, Any]], "a list of numbers or dicts"),
-        (("tolerations",), list[str | dict[str, Any]], "a list of strings or dicts"),
-        (("template",), dict[str, Any], "a dict of JSON values"),
-        (("cpu", *_SIZES), str | StrictInt | StrictFloat, 'a quantity, such as 2 or "512Mi"'),
-        (("extended",), dict[str, int | str], "a dict of whole numbers"),
-        (("node_selector", "labels", "annotations"), dict[str, str | None], "a dict of strings"),
-        (("stdin", "tty", "suspended", "allow_privilege_escalation"), bool, "True or False"),
-        (
-            ("keep_alive",),
-            Annotated[timedelta, Field(ge=timedelta(seconds=defaults.MIN_KEEP_ALIVE_SECONDS), le=timedelta(days=1))],
-            f"seconds or a timedelta, from {defaults.MIN_KEEP_ALIVE_SECONDS} s to a day",
-        ),
-        (("shutdown_time",), InstanceOf[datetime], "a datetime"),
-        (
-            ("shutdown_after",),
-            InstanceOf[timedelta] | Annotated[float, Field(gt=-1e10, lt=1e10)],
-            "seconds or a timedelta",
-        ),
-        (("ttl_seconds_after_finished", "start_deadline_seconds"), int, "a whole number of seconds"),
-    )
-    for argument in arguments
+_SIZE_ARGUMENTS = ("memory", "memory_limit", "ephemeral_storage")
+
+
+class _ArgumentType(NamedTuple):
+    """Validates an argument. `description` completes the error message "must be ..."."""
+
+    adapter: TypeAdapter[Any]
+    description: str
+
+
+def _argument_type(annotation: Any, description: str) -> _ArgumentType:
+    # Build each validator on first use, to keep the import fast.
+    return _ArgumentType(TypeAdapter(annotation, config={"defer_build": True}), description)
+
+
+_STRING = _ArgumentType(TypeAdapter(str), "a string")
+_WORDS = _argument_type(list[str], "a list of words")
+_QUANTITY = _argument_type(str | StrictInt | StrictFloat, 'a quantity, such as 2 or "512Mi"')
+_STRING_MAP = _argument_type(dict[str, str | None], "a dict of strings")
+_BOOLEAN = _argument_type(bool, "True or False")
+_WHOLE_SECONDS = _argument_type(int, "a whole number of seconds")
+_KeepAlivePeriod = Annotated[
+    timedelta, Field(ge=timedelta(seconds=defaults.MIN_KEEP_ALIVE_SECONDS), le=timedelta(days=1))
+]
+_BoundedSeconds = Annotated[float, Field(gt=-1e10, lt=1e10)]
+_ARGUMENT_TYPES = {  # All other arguments are strings.
+    "command": _WORDS,
+    "args": _WORDS,
+    "image_pull_secrets": _argument_type(list[str], "a list of names"),
+    "env": _argument_type(dict[str, str | None] | list[dict[str, Any]], "a dict of strings, or a list of dicts"),
+    "ports": _argument_type(list[int | dict[str, Any]], "a list of numbers or dicts"),
+    "tolerations": _argument_type(list[str | dict[str, Any]], "a list of strings or dicts"),
+    "template": _argument_type(dict[str, Any], "a dict of JSON values"),
+    "cpu": _QUANTITY,
+    "memory": _QUANTITY,
+    "memory_limit": _QUANTITY,
+    "ephemeral_storage": _QUANTITY,
+    "extended": _argument_type(dict[str, int | str], "a dict of whole numbers"),
+    "node_selector": _STRING_MAP,
+    "labels": _STRING_MAP,
+    "annotations": _STRING_MAP,
+    "stdin": _BOOLEAN,
+    "tty": _BOOLEAN,
+    "suspended": _BOOLEAN,
+    "allow_privilege_escalation": _BOOLEAN,
+    "keep_alive": _argument_type(
+        _KeepAlivePeriod, f"seconds or a timedelta, from {defaults.MIN_KEEP_ALIVE_SECONDS} s to a day"
+    ),
+    "shutdown_time": _argument_type(InstanceOf[datetime], "a datetime"),
+    "shutdown_after": _argument_type(InstanceOf[timedelta] | _BoundedSeconds, "seconds or a timedelta"),
+    "ttl_seconds_after_finished": _WHOLE_SECONDS,
+    "start_deadline_seconds": _WHOLE_SECONDS,
 }
 
 
@@ -149,23 +171,28 @@ def a_name(prefix: str) -> str:
     Amazon's VPC CNI gives the same network rules to Pods whose names are equal up to the last hyphen. Naming the
     network instead would not do, because the operator's default and the namespace's minimum are unknown here.
     """
-    return f"{prefix}-{''.join(secrets.choice(_LETTERS) for _ in range(_SUFFIX_LENGTH))}-0"
+    suffix = "".join(secrets.choice(_SUFFIX_LETTERS) for _ in range(_SUFFIX_LENGTH))
+    return f"{prefix}-{suffix}-0"
 
 
 def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datetime) -> dict[str, Any]:
     """Return the object to create. Raises TypeError for an unknown argument, InvalidSandbox for an invalid one."""
-    unknown = sorted(fields.keys() - _KNOWN)
+    unknown = sorted(fields.keys() - _ARGUMENTS)
     if unknown:
-        raise TypeError(f"{unknown[0]} is not a field of a Sandbox; the fields are {', '.join(sorted(_KNOWN))}")
+        known = ", ".join(sorted(_ARGUMENTS))
+        raise TypeError(f"{unknown[0]} is not a field of a Sandbox; the fields are {known}")
     if not isinstance(name, str):
         raise InvalidSandbox(namespace, name, {"name": f"must be a string, not {type(name).__name__}"})
-    limit = MAX_PATH_LENGTH - len(namespace)
-    if len(name) > limit:
-        problem = f"{len(name)} characters are too many to start on a node; the limit is {limit}"
+    max_length = MAX_PATH_LENGTH - len(namespace)
+    if len(name) > max_length:
+        problem = f"{len(name)} characters are too many to start on a node; the limit is {max_length}"
         raise InvalidSandbox(namespace, name, {"metadata.name": problem})
-    fields = _checked(namespace, name, fields)
+    fields = _validated(namespace, name, fields)
     metadata: dict[str, Any] = {"name": name, "namespace": namespace}
-    metadata |= {key: dict(fields[key]) for key in ("labels", "annotations") if fields.get(key)}
+    if labels := fields.get("labels"):
+        metadata["labels"] = dict(labels)
+    if annotations := fields.get("annotations"):
+        metadata["annotations"] = dict(annotations)
     spec = _spec(namespace, name, fields, now)
     for field in NEW_FIELDS:
         if field.matters_in(spec):
@@ -175,7 +202,8 @@ def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datet
 
 def idle_fields(image: str | None, fields: SandboxFields, *, keep: bool) -> SandboxFields:
     """Add the defaults of `Client.open` to Sandbox fields: an idle command, CPU, memory and keep-alive."""
-    given = {key: value for key, value in (("image", image), *fields.items()) if value is not None}
+    given: dict[str, Any] = {} if image is None else {"image": image}
+    given |= {key: value for key, value in fields.items() if value is not None}
     # Do not replace a lost Pod, because the user's files would be missing from the new Pod.
     added: dict[str, Any] = {"recovery": "Never"}
     if not keep and "keep_alive" not in fields:
@@ -189,71 +217,69 @@ def idle_fields(image: str | None, fields: SandboxFields, *, keep: bool) -> Sand
 
 def keep_alive_of(namespace: str, name: str, value: timedelta | float | None) -> timedelta | None:
     """Return a `keep_alive` argument as a timedelta. Raises InvalidSandbox."""
-    return cast("timedelta | None", _checked(namespace, name, {"keep_alive": value}).get("keep_alive"))
+    fields = _validated(namespace, name, {"keep_alive": value})
+    return cast("timedelta | None", fields.get("keep_alive"))
 
 
 def timestamp(moment: datetime) -> str:
     return moment.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 
-def _checked(namespace: str, name: str, fields: SandboxFields) -> SandboxFields:
+def _validated(namespace: str, name: str, fields: SandboxFields) -> SandboxFields:
     """Convert the Sandbox arguments to their declared types. Raises InvalidSandbox naming every invalid argument."""
-    checked: dict[str, Any] = {}
-    wrong: dict[str, str] = {}
+    validated: dict[str, Any] = {}
+    problems: dict[str, str] = {}
     for argument, value in fields.items():
         if value is None:
             continue
-        field = f"spec.{argument}" if argument in {"command", "args"} else argument
-        adapter, wanted = _TYPES.get(argument, _TEXT)
+        expected = _ARGUMENT_TYPES.get(argument, _STRING)
         try:
-            checked[argument] = adapter.validate_python(value)
-            # Check that the value can be sent as JSON. `json.dumps` rejects bytes, which msgspec would send as base64.
-            json.dumps(msgspec.to_builtins(checked[argument], builtin_types=(bytes,)), ensure_ascii=False).encode()
+            validated[argument] = expected.adapter.validate_python(value)
+            _check_json(validated[argument])
         except (ValueError, TypeError, RecursionError):
+            field = f"spec.{argument}" if argument in {"command", "args"} else argument
             # Leave the invalid value out of the error message, because it may contain a secret.
-            wrong[field] = f"must be {wanted}" + (", not one string" if isinstance(value, str) else "")
-    if wrong:
-        raise InvalidSandbox(namespace, name, wrong)
-    return cast("SandboxFields", checked)
+            problems[field] = f"must be {expected.description}"
+            if isinstance(value, str):
+                problems[field] += ", not one string"
+    if problems:
+        raise InvalidSandbox(namespace, name, problems)
+    return cast("SandboxFields", validated)
+
+
+def _check_json(value: object) -> None:
+    """Raise ValueError, TypeError or RecursionError if a value cannot be sent as JSON in UTF-8."""
+    # Keep bytes as they are, so that `json.dumps` rejects them. msgspec would send them as base64.
+    builtin = msgspec.to_builtins(value, builtin_types=(bytes,))
+    json.dumps(builtin, ensure_ascii=False).encode()
 
 
 def check_wait(namespace: str, name: str, until: object, **seconds: object) -> None:
     """Raise InvalidSandbox for arguments with which a wait could never succeed."""
-    wrong = {
-        key: "must be a number of seconds"
-        for key, value in seconds.items()
-        if not isinstance(value, int | float | None)
-    }
-    if until is not None and until not in get_args(Milestone):
-        wrong["until"] = f"must be one of {', '.join(get_args(Milestone))}, not {until!r}"
-    if wrong:
-        raise InvalidSandbox(namespace, name, wrong)
+    problems: dict[str, str] = {}
+    for argument, value in seconds.items():
+        if not isinstance(value, int | float | None):
+            problems[argument] = "must be a number of seconds"
+    milestones = get_args(Milestone)
+    if until is not None and until not in milestones:
+        problems["until"] = f"must be one of {', '.join(milestones)}, not {until!r}"
+    if problems:
+        raise InvalidSandbox(namespace, name, problems)
 
 
 def _spec(namespace: str, name: str, fields: SandboxFields, now: datetime) -> dict[str, Any]:
-    spec: dict[str, Any] = {}
-    for argument, (part, key) in _SPELLING.items():
-        value = fields.get(argument)
-        if isinstance(value, str) and argument in _SIZES:
-            value = _size(value)
-        if value is not None:
-            section = spec.setdefault(part, {}) if part else spec
-            # Send a float, such as cpu=0.5, as a string, because older CRDs accept no floats.
-            section[key] = f"{value:.3f}" if isinstance(value, float) else value
+    spec = _plain_spec_fields(fields)
     if fields.get("allow_privilege_escalation"):  # An older CRD would reject even the value false.
         spec["allowPrivilegeEscalation"] = True
     if "env" in fields:
-        env = fields["env"]
-        spec["env"] = (
-            [{"name": key, "value": value} for key, value in env.items()] if isinstance(env, Mapping) else list(env)
-        )
+        spec["env"] = _env_list(fields["env"])
     if "ports" in fields:
         spec["ports"] = [{"containerPort": port} if isinstance(port, int) else dict(port) for port in fields["ports"]]
     if "image_pull_secrets" in fields:
         spec["imagePullSecrets"] = [{"name": secret} for secret in fields["image_pull_secrets"]]
     if "template" in fields:
         template = dict(fields["template"])
-        spec["podTemplate"] = template if "containers" not in template else {"spec": template}
+        spec["podTemplate"] = {"spec": template} if "containers" in template else template
     if tolerations := _tolerations(namespace, name, fields):
         spec.setdefault("placement", {})["tolerations"] = tolerations
     end = _shutdown_time(namespace, name, fields, now)
@@ -262,17 +288,43 @@ def _spec(namespace: str, name: str, fields: SandboxFields, now: datetime) -> di
     return spec
 
 
+def _plain_spec_fields(fields: SandboxFields) -> dict[str, Any]:
+    """Return a spec with the arguments that only need another name, or another notation for their number."""
+    spec: dict[str, Any] = {}
+    for argument, (section, key) in _SPEC_FIELDS.items():
+        value = fields.get(argument)
+        if value is None:
+            continue
+        if isinstance(value, str) and argument in _SIZE_ARGUMENTS:
+            value = _normalized_size(value)
+        elif isinstance(value, float):
+            # Send a float, such as cpu=0.5, as a string, because older CRDs accept no floats.
+            value = f"{value:.3f}"
+        parent = spec.setdefault(section, {}) if section else spec
+        parent[key] = value
+    return spec
+
+
+def _env_list(env: Mapping[str, str] | Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    if isinstance(env, Mapping):
+        return [{"name": key, "value": value} for key, value in env.items()]
+    return list(env)
+
+
 def _tolerations(namespace: str, name: str, fields: SandboxFields) -> list[Mapping[str, Any]]:
     found: list[Mapping[str, Any]] = []
     try:
-        for each in fields.get("tolerations", ()):
-            found += parse_tolerations(each) if isinstance(each, str) else [each]
+        for toleration in fields.get("tolerations", ()):
+            if isinstance(toleration, str):
+                found.extend(parse_tolerations(toleration))
+            else:
+                found.append(toleration)
     except ValueError as error:
         raise InvalidSandbox(namespace, name, {"tolerations": str(error)}) from error
     return found
 
 
-def _size(text: str) -> str:
+def _normalized_size(text: str) -> str:
     """Read a size as the command line does, unless the API server accepts it as it is, such as "500000k"."""
     with suppress(QuantityError):
         # Read a size such as "512m" as mebibytes, as Docker does, because nobody means Kubernetes' thousandths of a
@@ -289,6 +341,8 @@ def _shutdown_time(namespace: str, name: str, fields: SandboxFields, now: dateti
         raise InvalidSandbox(namespace, name, {"shutdown_time": "give either it or shutdown_after"})
     if end is not None and end.tzinfo is None:
         raise InvalidSandbox(namespace, name, {"shutdown_time": "it needs a time zone, as datetime.now(UTC) has"})
-    if after is not None:
-        return now + (after if isinstance(after, timedelta) else timedelta(seconds=after))
-    return end
+    if after is None:
+        return end
+    if isinstance(after, timedelta):
+        return now + after
+    return now + timedelta(seconds=after)

@@ -63,17 +63,19 @@ class Snapshot:
     @property
     def is_warm(self) -> bool:
         """Return whether the status names a Pod from a pool."""
-        pool = self.status.placement.pool if self.status.placement else None
-        return self.status.pod_name is not None and (pool is not None or self.status.pod_name != self.name)
+        status = self.status
+        if status.pod_name is None:
+            return False
+        has_pool = status.placement is not None and status.placement.pool is not None
+        return has_pool or status.pod_name != self.name
 
     @property
     def unguarded_isolation(self) -> list[NewField]:
         """Return the fields that isolate the Sandbox, but lack the annotation that makes older operators refuse it."""
         annotations = self.manifest["metadata"].get("annotations") or {}
         spec = self.manifest.get("spec", {})
-        return [
-            each for each in (NETWORK, RUNTIME_CLASS) if each.matters_in(spec) and each.annotation not in annotations
-        ]
+        isolating = [field for field in (NETWORK, RUNTIME_CLASS) if field.matters_in(spec)]
+        return [field for field in isolating if field.annotation not in annotations]
 
     def check_isolation(self, pod: dict[str, Any]) -> None:
         """Raise InvalidSandbox if an older operator has started the Sandbox's Pod without its network or runtime."""
@@ -98,21 +100,27 @@ class Snapshot:
     def ending(self) -> str:
         """Return text for error messages that says how the Sandbox ended, or "" if it has not ended."""
         phase = self.status.phase
-        return f"it has ended ({_joined(*self._outcome())})" if phase is not None and phase.is_terminal else ""
+        if phase is None or not phase.is_terminal:
+            return ""
+        reason, message = self._outcome()
+        return f"it has ended ({_joined(reason, message)})"
 
     @property
     def container(self) -> str:
         """Return the container that kubectl would choose: the annotated default container, or else the first."""
-        template = (self.manifest.get("spec") or {}).get("podTemplate")
+        spec = self.manifest.get("spec") or {}
+        template = spec.get("podTemplate")
         if not template:
             return CONTAINER
-        annotations = {
-            **(self.manifest["metadata"].get("annotations") or {}),
-            **((template.get("metadata") or {}).get("annotations") or {}),
-        }
-        containers = [*template["spec"]["containers"], *(template["spec"].get("initContainers") or ())]
-        known = [str(container.get("name", "")) for container in containers]
-        return next((name for name in known if name == annotations.get(_DEFAULT_CONTAINER)), known[0])
+        sandbox_annotations = self.manifest["metadata"].get("annotations") or {}
+        template_metadata = template.get("metadata") or {}
+        template_annotations = template_metadata.get("annotations") or {}
+        annotated = template_annotations.get(_DEFAULT_CONTAINER, sandbox_annotations.get(_DEFAULT_CONTAINER))
+
+        containers = template["spec"]["containers"]
+        init_containers = template["spec"].get("initContainers") or ()
+        container_names = [str(container.get("name", "")) for container in (*containers, *init_containers)]
+        return str(annotated) if annotated in container_names else container_names[0]
 
     def updated(self, manifest: dict[str, Any]) -> "Snapshot":
         """Return a snapshot of a newer manifest. Raises SandboxNotFound if the Sandbox was deleted and recreated."""
@@ -129,11 +137,8 @@ class Snapshot:
         """
         status = self.status
         if status.phase is not None and status.phase.is_terminal:
-            was_placed = status.phase is names.Phase.SUCCEEDED and (status.node_name is not None or self.is_placed())
-            if milestone == "finished" or (milestone == "placed" and was_placed):
-                return True
-            has_failed = status.phase is names.Phase.FAILED
-            raise self._failure("failed" if has_failed else f"has ended, so it will not be {milestone}")
+            self._check_reached_before_end(milestone)
+            return True
         placed = status.condition(names.SandboxCondition.PLACED)
         if placed is not None and placed.reason == names.PlacedReason.INVALID_POD and self._is_current(placed):
             raise InvalidSandbox(self.namespace, self.name, explain_outdated({"": placed.message}))
@@ -141,7 +146,20 @@ class Snapshot:
             return _is_true(placed)
         if milestone == "running":
             return status.phase is names.Phase.RUNNING
-        return milestone == "ready" and _is_true(status.condition(names.SandboxCondition.READY))
+        if milestone == "ready":
+            return _is_true(status.condition(names.SandboxCondition.READY))
+        return False
+
+    def _check_reached_before_end(self, milestone: Milestone) -> None:
+        """Raise SandboxFailed unless a Sandbox that has ended counts as having reached the milestone."""
+        if milestone == "finished":
+            return
+        if self.status.phase is names.Phase.FAILED:
+            raise self._failure("failed")
+        was_placed = self.status.node_name is not None or self.is_placed()
+        if milestone == "placed" and was_placed:
+            return
+        raise self._failure(f"has ended, so it will not be {milestone}")
 
     def check_not_ended(self, wanted: str) -> None:
         """Raise SandboxFailed if the Sandbox has ended, and so will never be in the `wanted` state."""
@@ -164,14 +182,19 @@ class Snapshot:
         ready = status.condition(names.SandboxCondition.READY)
         reason = ready.reason if ready else ""
         message = ready.message if ready else ""
-        where = f"{status.phase or 'Pending'} on {status.node_name}" if status.node_name else status.phase or "Pending"
-        text = f"is not {milestone} after {seconds:g} s but {where}: {_joined(reason, message)}".rstrip(": ")
-        kind = SandboxTimeout if milestone == "finished" else SandboxNotReady
-        return kind(self.namespace, self.name, text, reason=reason, message=message)
+        state = str(status.phase or "Pending")
+        if status.node_name:
+            state += f" on {status.node_name}"
+        text = f"is not {milestone} after {seconds:g} s but {state}: {_joined(reason, message)}".rstrip(": ")
+        error_class = SandboxTimeout if milestone == "finished" else SandboxNotReady
+        return error_class(self.namespace, self.name, text, reason=reason, message=message)
 
     def _outcome(self) -> tuple[str, str]:
+        """Return the reason and the message with which the Sandbox has ended."""
         finished = self.status.condition(names.SandboxCondition.FINISHED)
-        return (finished.reason, finished.message) if finished is not None else (str(self.status.phase), "")
+        if finished is None:
+            return str(self.status.phase), ""
+        return finished.reason, finished.message
 
     def _failure(self, what: str) -> SandboxFailed:
         reason, message = self._outcome()
@@ -181,8 +204,11 @@ class Snapshot:
 
     def _is_current(self, condition: Condition) -> bool:
         """Return whether a condition refers to the current generation of the spec."""
-        generation = condition.observed_generation or self.status.observed_generation
-        return generation is None or generation >= int(self.manifest["metadata"].get("generation") or 0)
+        observed = condition.observed_generation or self.status.observed_generation
+        if observed is None:
+            return True
+        generation = int(self.manifest["metadata"].get("generation") or 0)
+        return observed >= generation
 
 
 def _is_true(condition: Condition | None) -> bool:
@@ -190,4 +216,4 @@ def _is_true(condition: Condition | None) -> bool:
 
 
 def _joined(reason: str, message: str) -> str:
-    return f"{reason}, {message}" if reason and message else reason or message
+    return ", ".join(part for part in (reason, message) if part)

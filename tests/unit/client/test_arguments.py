@@ -9,7 +9,7 @@ from sandberth.client.fields import SandboxFields, sandbox_body
 from sandberth.client.milestones import Snapshot
 from tests.scripted_server import scripted_server
 
-SIZE = {"image": "busybox", "cpu": 1, "memory": "64Mi"}
+REQUIRED = {"image": "busybox", "cpu": 1, "memory": "64Mi"}
 
 
 @pytest.fixture
@@ -41,8 +41,10 @@ def body(**fields):
     ],
 )
 async def test_error_for_an_invalid_sandbox_argument_names_the_argument(client, argument, value):
+    fields = REQUIRED | {argument: value}
+
     with pytest.raises(InvalidSandbox, match=f"{argument}: must be"):
-        await client.sandbox(**SIZE | {argument: value}).__aenter__()
+        await client.sandbox(**fields).__aenter__()
 
 
 async def test_delete_rejects_an_empty_name_instead_of_deleting_all_sandboxes(client):
@@ -51,7 +53,12 @@ async def test_delete_rejects_an_empty_name_instead_of_deleting_all_sandboxes(cl
 
 
 def test_client_treats_a_sandbox_argument_of_none_as_omitted():
-    assert body(**dict.fromkeys(SandboxFields.__annotations__) | SIZE) == body(**SIZE)
+    others_none = dict.fromkeys(SandboxFields.__annotations__) | REQUIRED
+
+    assert body(**others_none) == body(**REQUIRED)
+
+
+def test_client_converts_sandbox_arguments_to_their_declared_types():
     assert body(ports=["8080"], args=iter("ab")) == body(ports=range(8080, 8081), args=("a", "b"))
 
 

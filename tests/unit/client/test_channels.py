@@ -1,4 +1,4 @@
-"""Tests the wire format of exec, and how a running command is tagged so that it can be killed later."""
+"""Tests the wire format of exec."""
 
 import json
 from typing import Any

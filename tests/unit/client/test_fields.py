@@ -128,7 +128,11 @@ def test_generated_sandbox_names_are_unique_and_keep_the_prefix() -> None:
 @pytest.mark.parametrize(
     ("given", "sent"),
     [
-        *{"2 GB": "2Gi", "2g": "2Gi", "512m": "512Mi", "512MB": "512Mi", " 1.5 gib ": "1.5Gi"}.items(),
+        ("2 GB", "2Gi"),
+        ("2g", "2Gi"),
+        ("512m", "512Mi"),
+        ("512MB", "512Mi"),
+        (" 1.5 gib ", "1.5Gi"),
         *((same, same) for same in ("512M", "500000k", "1288490188800m", "1e9", "1Gi", 2**30, "lots")),
     ],
 )

@@ -30,9 +30,11 @@ def condition(kind: str, holds: bool, reason: str, message: str = "", **fields: 
 
 
 def a_snapshot(phase: str | None = None, *conditions: dict[str, Any], **status: Any) -> Snapshot:
-    whole = {"conditions": list(conditions), **status} | ({"phase": phase} if phase else {})
+    status["conditions"] = list(conditions)
+    if phase:
+        status["phase"] = phase
     metadata = {"name": "box", "namespace": "lab", "uid": "u-1", "generation": 2}
-    return Snapshot({"metadata": metadata, "spec": {"image": "x"}, "status": whole})
+    return Snapshot({"metadata": metadata, "spec": {"image": "x"}, "status": status})
 
 
 PLACED = condition("Placed", holds=True, reason="Placed")
@@ -70,11 +72,13 @@ def test_waiting_for_a_failed_sandbox_raises_an_error_unless_the_awaited_state_i
     assert failed.has_reached("finished")
 
 
-@pytest.mark.parametrize(("said_of", "raises"), [(2, True), (1, False)])
+@pytest.mark.parametrize(("observed_generation", "raises"), [(2, True), (1, False)])
 def test_client_wait_fails_on_an_invalid_pod_spec_unless_the_sandbox_was_edited_since_the_rejection(
-    said_of: int, *, raises: bool
+    observed_generation: int, *, raises: bool
 ) -> None:
-    refused = condition("Placed", holds=False, reason="InvalidPod", message="spec.x: no", observedGeneration=said_of)
+    refused = condition(
+        "Placed", holds=False, reason="InvalidPod", message="spec.x: no", observedGeneration=observed_generation
+    )
     snapshot = a_snapshot("Pending", refused)
 
     if raises:
@@ -89,12 +93,12 @@ def test_wait_timeout_error_says_why_the_sandbox_has_no_node(milestone: Mileston
     refused = condition("Placed", holds=False, reason="NoEligibleNode", message="0 of 3 nodes")
     snapshot = a_snapshot("Pending", refused, placement={"rejected": {"Cordoned": 3}})
 
-    late = snapshot.timeout_error(milestone, 5)
+    error = snapshot.timeout_error(milestone, 5)
 
-    assert isinstance(late, SandboxNotPlaced)
-    assert isinstance(late, TimeoutError)
-    assert (late.reason, late.rejected) == ("NoEligibleNode", {"Cordoned": 3})
-    assert str(late) == "Sandbox lab/box has no node after 5 s: NoEligibleNode, 0 of 3 nodes"
+    assert isinstance(error, SandboxNotPlaced)
+    assert isinstance(error, TimeoutError)
+    assert (error.reason, error.rejected) == ("NoEligibleNode", {"Cordoned": 3})
+    assert str(error) == "Sandbox lab/box has no node after 5 s: NoEligibleNode, 0 of 3 nodes"
 
 
 def test_wait_timeout_error_mentions_that_the_operator_has_written_no_status() -> None:
@@ -104,10 +108,10 @@ def test_wait_timeout_error_mentions_that_the_operator_has_written_no_status() -
 def test_wait_timeout_error_says_why_a_placed_sandbox_is_not_ready() -> None:
     waiting = condition("Ready", holds=False, reason="ImagePullFailed", message="no such image")
 
-    late = a_snapshot("Starting", PLACED, waiting, nodeName="n1").timeout_error("ready", 5)
+    error = a_snapshot("Starting", PLACED, waiting, nodeName="n1").timeout_error("ready", 5)
 
-    assert type(late) is SandboxNotReady
-    assert str(late) == "Sandbox lab/box is not ready after 5 s but Starting on n1: ImagePullFailed, no such image"
+    assert type(error) is SandboxNotReady
+    assert str(error) == "Sandbox lab/box is not ready after 5 s but Starting on n1: ImagePullFailed, no such image"
 
 
 def test_client_raises_sandbox_timeout_if_a_running_sandbox_does_not_finish_in_time() -> None:
@@ -130,9 +134,8 @@ def test_default_container_for_exec_and_logs_is_the_first_one_in_the_pod_templat
 def test_waiting_for_running_or_ready_raises_if_the_sandbox_has_already_succeeded(
     milestone,
 ):
-    snapshot = a_snapshot(
-        "Succeeded", PLACED, condition("Finished", holds=True, reason="Completed") | {"message": "exit code 0"}
-    )
+    completed = condition("Finished", holds=True, reason="Completed", message="exit code 0")
+    snapshot = a_snapshot("Succeeded", PLACED, completed)
 
     assert snapshot.has_reached("placed")
     assert snapshot.has_reached("finished")
