@@ -18,7 +18,7 @@ from sandberth.client.milestones import Milestone, Snapshot
 from sandberth.client.requests import Requests
 from sandberth.client.sandbox import START_SECONDS, AsyncSandbox
 from sandberth.client.tasks import Tasks, cancel
-from sandberth.client.watching import Follower
+from sandberth.client.watching import SharedWatch
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import decoded
 from sandberth.kube.api.errors import ApiError, Unreachable
@@ -60,7 +60,7 @@ class AsyncClient:
         access = access or cluster_access(kubeconfig, context=context)
         self.namespace = namespace or access.namespace
         self._requests = Requests(access, timeout_seconds=request_timeout)
-        self._follower = Follower(self._requests, self.namespace)
+        self._shared_watch = SharedWatch(self._requests, self.namespace)
         self._tasks = Tasks()
         self._keep_alive: KeepAlive | None = None
         self._removals: set[asyncio.Task[None]] = set()
@@ -81,7 +81,7 @@ class AsyncClient:
         await self._tasks.stop_all()
         self._keep_alive = None
         await self._shells.close()
-        await self._follower.stop()
+        await self._shared_watch.stop()
         await self._requests.close()
 
     def open(
@@ -125,7 +125,8 @@ class AsyncClient:
         image = fields.pop("image", None) or image
 
         async def job(item: T) -> Any:
-            async with self.open(image(item) if callable(image) else image, timeout=timeout, **fields) as sandbox:
+            item_image = image(item) if callable(image) else image
+            async with self.open(item_image, timeout=timeout, **fields) as sandbox:
                 return await function(sandbox, item)
 
         return await run_all(job, items, limit=limit, progress=progress, return_exceptions=return_exceptions)
@@ -147,58 +148,63 @@ class AsyncClient:
         `placed_within` are passed to `AsyncSandbox.wait`; `until=None` does not wait. Raises the errors of `create` and
         `wait`.
         """
-        generated = None if name else a_name(prefix or DEFAULT_PREFIX)
-        check_wait(self.namespace, name or generated or "", until, timeout=timeout, placed_within=placed_within)
-        return self._sandbox(name, generated, until, timeout, placed_within, keep=keep, fields=fields)
+        is_name_generated = not name
+        name = name or a_name(prefix or DEFAULT_PREFIX)
+        check_wait(self.namespace, name, until, timeout=timeout, placed_within=placed_within)
+        return self._sandbox(
+            name, until, timeout, placed_within, is_name_generated=is_name_generated, keep=keep, fields=fields
+        )
 
     @asynccontextmanager
     async def _sandbox(
         self,
-        name: str | None,
-        generated: str | None,
+        name: str,
         until: Milestone | None,
-        seconds: float,
+        timeout_seconds: float,
         placed_within: float | None,
         *,
+        is_name_generated: bool,
         keep: bool,
         fields: SandboxFields,
     ) -> AsyncIterator[AsyncSandbox]:
+        generated_name = name if is_name_generated else None
         # The create runs in its own task, so that its result is available to delete the Sandbox after a cancellation.
-        creation = asyncio.create_task(self.create(name=name or generated, **fields))
+        creation = asyncio.create_task(self.create(name=name, **fields))
         try:
             sandbox = await asyncio.shield(creation)
             if until is not None:
-                await sandbox.wait(until, timeout=seconds, placed_within=placed_within)
+                await sandbox.wait(until, timeout=timeout_seconds, placed_within=placed_within)
             yield sandbox
         except BaseException as error:
             if not keep:
                 try:
-                    await self._remove_shielded(creation, generated)
-                except SandberthError as second:
-                    error.add_note(f"Sandbox {self.namespace}/{name or generated} could not be deleted: {second}")
+                    await self._remove_shielded(creation, generated_name)
+                except SandberthError as delete_error:
+                    error.add_note(f"Sandbox {self.namespace}/{name} could not be deleted: {delete_error}")
             raise
         else:
             if not keep:
-                await self._remove_shielded(creation, generated)
+                await self._remove_shielded(creation, generated_name)
 
-    async def _remove_shielded(self, creation: "asyncio.Task[AsyncSandbox]", generated: str | None) -> None:
+    async def _remove_shielded(self, creation: "asyncio.Task[AsyncSandbox]", generated_name: str | None) -> None:
         """Delete the Sandbox and wait. The delete continues if the caller is cancelled."""
-        removal = asyncio.create_task(self._remove(creation, generated))
+        removal = asyncio.create_task(self._remove(creation, generated_name))
         self._removals.add(removal)
         removal.add_done_callback(self._removals.discard)
         await asyncio.shield(removal)
 
-    async def _remove(self, creation: "asyncio.Task[AsyncSandbox]", generated: str | None) -> None:
+    async def _remove(self, creation: "asyncio.Task[AsyncSandbox]", generated_name: str | None) -> None:
         """Wait for the task that creates a Sandbox, then delete that Sandbox.
 
-        If the create request may have succeeded despite an error, delete the Sandbox by its `generated` name, if any.
+        If the create may have succeeded despite an error, the Sandbox is deleted by name. That is safe only for a
+        generated name, because one that the user chose may belong to another Sandbox.
         """
         try:
             sandbox = await creation
         except (SandberthError, TypeError) as error:
-            is_unknown = isinstance(error, Unreachable) or (isinstance(error, ApiError) and error.is_transient)
-            if generated is not None and is_unknown:
-                await self.delete(generated)
+            may_exist = isinstance(error, Unreachable) or (isinstance(error, ApiError) and error.is_transient)
+            if may_exist and generated_name is not None:
+                await self.delete(generated_name)
             return  # Do not raise the error of the failed create again, because the caller has already received it.
         await sandbox.delete()
 
@@ -212,9 +218,13 @@ class AsyncClient:
         """
         name = name or a_name(prefix or DEFAULT_PREFIX)
         body = sandbox_body(self.namespace, name, fields, now=datetime.now(UTC))
-        if period := keep_alive_of(self.namespace, name, fields.get("keep_alive")):
-            return self._wrap(await self._renewer().create(body, period, is_relative=not fields.get("shutdown_time")))
-        return self._wrap(await self._requests.create(body))
+        period = keep_alive_of(self.namespace, name, fields.get("keep_alive"))
+        if period is None:
+            created = await self._requests.create(body)
+        else:
+            is_relative = not fields.get("shutdown_time")
+            created = await self._ensure_keep_alive().create(body, period, is_relative=is_relative)
+        return self._wrap(created)
 
     async def get(self, name: str, *, keep_alive: timedelta | float | None = None) -> AsyncSandbox:
         """Return a Sandbox as it is now. Raises SandboxNotFound.
@@ -224,11 +234,14 @@ class AsyncClient:
         """
         period = keep_alive_of(self.namespace, name, keep_alive)
         body = await self._requests.get(self.namespace, name)
-        return self._wrap(await self._renewer().take_over(body, period) if period else body)
+        if period is not None:
+            body = await self._ensure_keep_alive().take_over(body, period)
+        return self._wrap(body)
 
     async def list(self, *, labels: Mapping[str, str] | str | None = None) -> "AsyncSandboxes":
         """Return the Sandboxes that have all these labels (a mapping, or a selector as kubectl takes it)."""
-        return [self._wrap(body) for body in await self._requests.list(self.namespace, _selector(labels))]
+        bodies = await self._requests.list(self.namespace, _selector(labels))
+        return [self._wrap(body) for body in bodies]
 
     async def delete(self, name: str) -> bool:
         """Delete a Sandbox by name and return whether it existed. Its Pod is deleted immediately."""
@@ -251,25 +264,26 @@ class AsyncClient:
         store.subscribe(changes.put)
         connection = await self._requests.connection()
         informer = Informer(connection, sandbox_path(self.namespace), store, decoded, params=params)
-        following = asyncio.create_task(informer.run())
-        following.add_done_callback(lambda _: changes.wake())
+        informer_task = asyncio.create_task(informer.run())
+        informer_task.add_done_callback(lambda _: changes.wake())
         try:
             while True:
-                change = await changes.next()
-                if following.done():
-                    await following
-                if change is not None:
-                    yield change[0], self._wrap(change[1])
+                event = await changes.next()
+                if informer_task.done():
+                    await informer_task  # This raises the error that ended the informer.
+                if event is not None:
+                    yield event.change, self._wrap(event.body)
         finally:
-            await cancel(following)
+            await cancel(informer_task)
 
-    def _renewer(self) -> KeepAlive:
-        self._keep_alive = self._keep_alive or KeepAlive(self._requests, self._tasks, self.namespace)
+    def _ensure_keep_alive(self) -> KeepAlive:
+        if self._keep_alive is None:
+            self._keep_alive = KeepAlive(self._requests, self._tasks, self.namespace)
         return self._keep_alive
 
     def _wrap(self, body: dict[str, Any]) -> AsyncSandbox:
         return AsyncSandbox(
-            self._requests, self._follower, Snapshot(body), self._tasks, queues=self._queues, shells=self._shells
+            self._requests, self._shared_watch, Snapshot(body), self._tasks, queues=self._queues, shells=self._shells
         )
 
 
@@ -280,5 +294,6 @@ Results = list[Any]
 def _selector(labels: Mapping[str, str] | str | None) -> dict[str, str]:
     if not labels:
         return {}
-    text = labels if isinstance(labels, str) else ",".join(f"{key}={value}" for key, value in labels.items())
-    return {"labelSelector": text}
+    if isinstance(labels, str):
+        return {"labelSelector": labels}
+    return {"labelSelector": ",".join(f"{key}={value}" for key, value in labels.items())}

@@ -12,12 +12,12 @@ T = TypeVar("T")
 S = TypeVar("S")
 
 _CLEANUP_SECONDS = 30.0
-_SIGNAL_SECONDS = 0.25
-_CLOSED = "the Client was closed by another thread"
-_CALL = "sandberth-call"  # The name of every asyncio task that a blocking caller waits for.
+_SIGNAL_POLL_SECONDS = 0.25
+_CLOSED_MESSAGE = "the Client was closed by another thread"
+_CALL_TASK_NAME = "sandberth-call"  # The name of every asyncio task that a blocking caller waits for.
 
 
-class _Threads(ThreadPoolExecutor):
+class _ThreadPerCall(ThreadPoolExecutor):
     """Starts a thread for each call, such as a DNS lookup.
 
     Python's pools reject work after the main thread ends, but other threads may still have Sandboxes to delete.
@@ -40,7 +40,8 @@ class _Threads(ThreadPoolExecutor):
 
 async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
     """Call a blocking function in a new daemon thread, so that it neither occupies a pool nor delays Python's exit."""
-    return await asyncio.wrap_future(_Threads().submit(function, *arguments))
+    outcome = _ThreadPerCall().submit(function, *arguments)
+    return await asyncio.wrap_future(outcome)
 
 
 class BackgroundLoop:
@@ -51,7 +52,7 @@ class BackgroundLoop:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._process_id = os.getpid()
-        self.generators: set[AsyncGenerator[Any]] = set()  # Those that callers are iterating.
+        self.generators: set[AsyncGenerator[Any]] = set()  # The generators that callers are still iterating over.
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine and return its result.
@@ -61,13 +62,13 @@ class BackgroundLoop:
         """
         outcome, cancel = self._submit(coroutine)
         try:
-            return _result(outcome)
+            return _wait_for_result(outcome)
         except CancelledError as error:
-            raise RuntimeError(_CLOSED) from error
+            raise RuntimeError(_CLOSED_MESSAGE) from error
         except BaseException:
             if not outcome.done():
                 cancel()
-                _wait(outcome)
+                _wait_for_cleanup(outcome)
             raise
 
     async def call_async(self, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -81,27 +82,27 @@ class BackgroundLoop:
             await asyncio.wait([waiting], timeout=_CLEANUP_SECONDS)
             raise
         if waiting.cancelled():
-            raise RuntimeError(_CLOSED)
+            raise RuntimeError(_CLOSED_MESSAGE)
         return waiting.result()
 
     def _submit(self, coroutine: Coroutine[Any, Any, T]) -> "tuple[Future[T], Callable[[], None]]":
         """Start a coroutine in the loop. Return its outcome, and a function that cancels it."""
         try:
-            loop = self._started()
+            loop = self._ensure_started()
         except BaseException:
             coroutine.close()
             raise
         outcome: Future[T] = Future()
-        tasks: list[asyncio.Task[T]] = []
+        task: asyncio.Task[T]
 
         def start() -> None:
-            task = loop.create_task(coroutine, name=_CALL)
-            tasks.append(task)
-            task.add_done_callback(lambda done: _settle(outcome, done))
+            nonlocal task
+            task = loop.create_task(coroutine, name=_CALL_TASK_NAME)
+            task.add_done_callback(lambda done: _copy_outcome(outcome, done))
 
         def cancel() -> None:
             with suppress(RuntimeError):  # The loop was closed, which has cancelled the task.
-                loop.call_soon_threadsafe(lambda: tasks[0].cancel())  # noqa: PLW0108 - The task may not exist yet.
+                loop.call_soon_threadsafe(lambda: task.cancel())  # noqa: PLW0108 - The task may not exist yet.
 
         with self._lock:
             if self._loop is loop:
@@ -111,8 +112,8 @@ class BackgroundLoop:
                 outcome.cancel()
         return outcome, cancel
 
-    def close(self, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Cancel running calls, run a last coroutine and end the thread. A later call starts a new thread."""
+    def close(self, cleanup: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Cancel running calls, run `cleanup` and end the thread. A later call starts a new thread."""
         with self._lock:
             loop = self._loop
             thread = self._thread
@@ -125,13 +126,13 @@ class BackgroundLoop:
 
         async def finish() -> None:
             try:
-                calls = [task for task in asyncio.all_tasks() if task.get_name() == _CALL]
+                calls = [task for task in asyncio.all_tasks() if task.get_name() == _CALL_TASK_NAME]
                 for task in calls:
                     task.cancel()
                 await asyncio.gather(*calls, return_exceptions=True)
                 # Left to asyncio, nested generators are all closed at once, which logs an error for each.
                 await asyncio.gather(*(each.aclose() for each in generators), return_exceptions=True)
-                await last()
+                await cleanup()
             finally:
                 loop.stop()
 
@@ -140,13 +141,13 @@ class BackgroundLoop:
         if threading.current_thread() is not thread:
             thread.join(_CLEANUP_SECONDS)
 
-    def _started(self) -> asyncio.AbstractEventLoop:
+    def _ensure_started(self) -> asyncio.AbstractEventLoop:
         if self._process_id != os.getpid():
             raise RuntimeError("a Client does not survive a fork: make one in the child process")
         with self._lock:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
-                self._loop.set_default_executor(_Threads())
+                self._loop.set_default_executor(_ThreadPerCall())
                 self._thread = threading.Thread(target=_run, args=(self._loop,), name="sandberth-client", daemon=True)
                 self._thread.start()
             if threading.current_thread() is self._thread:
@@ -159,7 +160,7 @@ def enter_context(
     loop: BackgroundLoop, manager: AbstractAsyncContextManager[S], convert: Callable[[S], T]
 ) -> Iterator[T]:
     """Enter an asynchronous context for the length of a `with` block."""
-    entered: list[S] = []
+    entered: list[S] = []  # Holds the context's value as soon as `__aenter__` has finished.
 
     async def enter() -> None:
         entered.append(await manager.__aenter__())
@@ -169,7 +170,10 @@ def enter_context(
         yield convert(entered[0])
     except BaseException as error:
         # Exit the context whenever `__aenter__` finished, even if Ctrl-C arrived before the `with` block began.
-        if not entered or not loop.call(manager.__aexit__(type(error), error, error.__traceback__)):
+        if not entered:
+            raise
+        is_suppressed = loop.call(manager.__aexit__(type(error), error, error.__traceback__))
+        if not is_suppressed:
             raise
     else:
         loop.call(manager.__aexit__(None, None, None))
@@ -196,7 +200,7 @@ def iterate(loop: BackgroundLoop, source: AsyncIterator[S], convert: Callable[[S
             loop.call(source.aclose())
 
 
-def _settle(outcome: "Future[T]", task: "asyncio.Task[T]") -> None:
+def _copy_outcome(outcome: "Future[T]", task: "asyncio.Task[T]") -> None:
     if task.cancelled():
         outcome.cancel()
         outcome.set_running_or_notify_cancel()
@@ -206,15 +210,15 @@ def _settle(outcome: "Future[T]", task: "asyncio.Task[T]") -> None:
         outcome.set_result(task.result())
 
 
-def _result(outcome: "Future[T]") -> T:
+def _wait_for_result(outcome: "Future[T]") -> T:
     """Wait for a future's result. The main thread polls, because Python may not handle a signal until a wait ends."""
     while threading.current_thread() is threading.main_thread() and not outcome.done():
         with suppress(TimeoutError):
-            outcome.exception(_SIGNAL_SECONDS)
+            outcome.exception(timeout=_SIGNAL_POLL_SECONDS)
     return outcome.result()
 
 
-def _wait(outcome: "Future[Any]") -> None:
+def _wait_for_cleanup(outcome: "Future[Any]") -> None:
     done = threading.Event()
     outcome.add_done_callback(lambda _: done.set())
     done.wait(_CLEANUP_SECONDS)

@@ -18,14 +18,14 @@ async def run_all(
     if not isinstance(limit, int) or limit < 1:
         raise ValueError(f"limit must be a whole number of at least 1, not {limit!r}")
     total = len(items) if isinstance(items, Sized) else None
-    numbered = enumerate(items)
+    remaining = enumerate(items)  # All workers share this iterator, so each item goes to one of them.
     results: dict[int, Any] = {}
     failed = 0
-    is_over = False
+    is_stopping = False
 
-    async def work() -> None:
+    async def work(show_progress: Callable[[int, int], None]) -> None:
         nonlocal failed
-        for index, item in numbered:
+        for index, item in remaining:
             try:
                 results[index] = await job(item)
             except Exception as error:
@@ -34,20 +34,21 @@ async def run_all(
                     raise
                 results[index] = error
                 failed += 1
-            show(len(results), failed)
+            show_progress(len(results), failed)
             # Cancelling this worker may not stop it: an error in a job's cleanup can replace the CancelledError.
-            if is_over:
+            if is_stopping:
                 return
 
-    with _progress_bar(total, is_shown=progress and sys.stderr.isatty()) as show:
-        workers = [asyncio.create_task(work()) for _ in range(min(limit, total or limit))]
+    with _progress_bar(total, is_shown=progress and sys.stderr.isatty()) as show_progress:
+        worker_count = min(limit, total) if total else limit
+        workers = [asyncio.create_task(work(show_progress)) for _ in range(worker_count)]
         try:
             # Use `as_completed`, which never cancels the workers. `asyncio.gather` would cancel them along with the
             # caller, and the second cancellation in `finally` would interrupt their cleanup.
             for worker in asyncio.as_completed(workers):
                 await worker
         finally:
-            is_over = True
+            is_stopping = True
             await cancel(*workers)
     return [results[index] for index in range(len(results))]
 

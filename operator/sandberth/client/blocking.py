@@ -107,8 +107,10 @@ class Client:
             return enter_context(self._loop, value, self._blocking)
         if isinstance(value, AsyncIterator):
             return iterate(self._loop, value, self._blocking)
-        if type(value) is list or type(value) is tuple:  # Unlike isinstance, this excludes named tuples.
-            return type(value)(map(self._blocking, value))
+        if type(value) is list:
+            return [self._blocking(item) for item in value]
+        if type(value) is tuple:  # Unlike isinstance, this excludes named tuples.
+            return tuple(self._blocking(item) for item in value)
         return value
 
     def _threaded(self, function: Callable[["Sandbox", T], Any]) -> Callable[[AsyncSandbox, T], Awaitable[Any]]:
@@ -547,8 +549,8 @@ class Process:
     def write(self, data: bytes | str) -> None:
         """Send input. The command must have been started with `stdin=True`.
 
-        This blocks while the command reads nothing, as one does whose own output is unread. So for more than about
-        100 kB, read the output from another task or thread meanwhile.
+        This blocks while the command is not reading, and a command stops reading if nobody reads its output. To send
+        more than about 100 kB, read the output from another task or thread at the same time.
         """
         self._blocking(self._async.write(data))
 

@@ -1,4 +1,4 @@
-"""Waits for the end of a Sandbox's program, and tells its own exit from one that Kubernetes has forced."""
+"""Waits for the end of a Sandbox's program, and distinguishes its own exit from one that Kubernetes forced."""
 
 import asyncio
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ from sandberth.client.milestones import Snapshot
 from sandberth.kube.api.retries import backoff_seconds
 from sandberth.kube.names import MADE_UP_EXIT, START_ERRORS, Phase, PlacedReason, SandboxCondition
 
-_OPERATOR_SECONDS = 15.0
+_OPERATOR_TIMEOUT_SECONDS = 15.0
 _POLL_SECONDS = 0.1
 
 
@@ -22,10 +22,11 @@ async def wait_for_exit(locator: Locator, container: str) -> Exit:
     pod = await _wait_for_last_pod(locator, container)
     ended = exit_of(pod, container)
     cause = endings.of_disruption(pod)
-    if cause is None and ended and ended.code == 0 and _may_hide_eviction(pod):
-        cause = await _ask_operator(locator, pod)
-    if cause is None and ended:
-        return ended
+    if cause is None and ended is not None:
+        if ended.code == 0 and _may_hide_eviction(pod):
+            cause = await _wait_for_operator_verdict(locator, pod)
+        if cause is None:
+            return ended
     sandbox = locator.last_read()
     cause = cause or endings.Ending("", "see its conditions")
     raise SandboxFailed(
@@ -36,27 +37,36 @@ async def wait_for_exit(locator: Locator, container: str) -> Exit:
 async def _wait_for_last_pod(locator: Locator, container: str) -> Mapping[str, Any]:
     """Return the Pod once the container has ended. If it could not start, follow the Sandbox to its next node."""
     has_run = locator.last_read().status.started_at is not None
-    is_final = False
+    is_last_attempt = False  # Set once it is known that the Sandbox will get no other Pod.
     tries = 0
     # Poll the Pod, because its container status shows the exit code before the Sandbox's phase changes.
     while True:
         try:
             pod = await locator.read_pod()
         except SandboxNotFound:
-            if has_run or is_final:
+            if has_run or is_last_attempt:
                 raise
-            is_final = not _is_moving(await locator.read_sandbox())
+            sandbox = await locator.read_sandbox()
+            is_last_attempt = not _is_moving(sandbox)
         else:
             ended = exit_of(pod, container)
             phase = pod["status"].get("phase")
-            has_run |= phase == "Running"
-            is_unstarted = ended.reason in {*START_ERRORS, MADE_UP_EXIT} if ended else phase == "Failed"
-            if is_unstarted and not has_run and not is_final:
-                is_final = bool((await locator.read_sandbox()).ending)
-            elif ended or phase == "Failed":
+            if phase == "Running":
+                has_run = True
+            may_be_replaced = not has_run and not is_last_attempt
+            if may_be_replaced and _failed_to_start(ended, phase):
+                sandbox = await locator.read_sandbox()
+                is_last_attempt = bool(sandbox.ending)
+            elif ended is not None or phase == "Failed":
                 return pod
         tries += 1
         await asyncio.sleep(backoff_seconds(tries, first=0.05, longest=1.0))
+
+
+def _failed_to_start(ended: Exit | None, pod_phase: str | None) -> bool:
+    if ended is None:
+        return pod_phase == "Failed"
+    return ended.reason in START_ERRORS or ended.reason == MADE_UP_EXIT
 
 
 def _is_moving(sandbox: Snapshot) -> bool:
@@ -69,26 +79,38 @@ def _is_moving(sandbox: Snapshot) -> bool:
 
 def _may_hide_eviction(pod: Mapping[str, Any]) -> bool:
     """Return whether a Pod has ended and has a disk limit. An eviction for that limit leaves no trace after exit 0."""
-    spec = pod["spec"]
     statuses = pod["status"]["containerStatuses"]
-    limits = [each.get("resources", {}).get("limits", {}).get("ephemeral-storage") for each in spec["containers"]]
-    limits += [each.get("emptyDir", {}).get("sizeLimit") for each in spec.get("volumes", ())]
-    return any(limits) and all("terminated" in each["state"] for each in statuses)
+    return _has_disk_limit(pod["spec"]) and all("terminated" in status["state"] for status in statuses)
 
 
-async def _ask_operator(locator: Locator, pod: Mapping[str, Any]) -> endings.Ending | None:
+def _has_disk_limit(pod_spec: Mapping[str, Any]) -> bool:
+    for container in pod_spec["containers"]:
+        limits = container.get("resources", {}).get("limits", {})
+        if limits.get("ephemeral-storage"):
+            return True
+    return any(volume.get("emptyDir", {}).get("sizeLimit") for volume in pod_spec.get("volumes", ()))
+
+
+async def _wait_for_operator_verdict(locator: Locator, pod: Mapping[str, Any]) -> endings.Ending | None:
     """Return the ending if the operator, which reads the Events, does not count a Pod as succeeded."""
     # The Sandbox may already be gone, because it can be deleted as soon as it has succeeded.
     with suppress(TimeoutError, SandboxNotFound):
-        async with asyncio.timeout(_OPERATOR_SECONDS):
+        async with asyncio.timeout(_OPERATOR_TIMEOUT_SECONDS):
             while True:
-                is_replaced = True
-                with suppress(SandboxNotFound):
-                    is_replaced = (await locator.read_pod())["metadata"]["uid"] != pod["metadata"]["uid"]
+                is_gone = await _is_gone(locator, pod)
                 sandbox = await locator.read_sandbox()
                 if sandbox.status.phase is Phase.SUCCEEDED:
                     return None
-                if sandbox.ending or is_replaced:
+                if sandbox.ending or is_gone:
                     return endings.of_sandbox(sandbox) or endings.Ending("PodLost", "its Pod was lost; see its Events")
                 await asyncio.sleep(_POLL_SECONDS)
     return None
+
+
+async def _is_gone(locator: Locator, pod: Mapping[str, Any]) -> bool:
+    """Return whether the Sandbox now has another Pod than `pod`, or none."""
+    try:
+        current = await locator.read_pod()
+    except SandboxNotFound:
+        return True
+    return bool(current["metadata"]["uid"] != pod["metadata"]["uid"])

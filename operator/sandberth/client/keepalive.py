@@ -8,7 +8,7 @@ import logging
 import time
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from sandberth.client.errors import SandboxNotFound
@@ -19,12 +19,19 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client as Connection
 
 LOG = logging.getLogger(__name__)
-_RENEWALS = 3  # Renew this many times per keep-alive period, so that one renewal may fail.
-_AT_ONCE = 16
+_RENEWALS_PER_PERIOD = 3  # This leaves time for one renewal to fail.
+_MAX_CONCURRENT_RENEWALS = 16
 _RETRY_SECONDS = 0.5
-_CLOCK_SECONDS = 60.0  # The interval at which the local clock is compared with the API server's clock.
-# Ignore clock skew below two seconds, because the server's time has whole seconds and arrives with a delay.
-_NO_SKEW = timedelta(seconds=2)
+_CHECK_INTERVAL_SECONDS = 60.0  # How often the local clock is compared with the API server's clock.
+# Ignore a smaller clock skew, because the server's time has whole seconds and arrives with a delay.
+_MIN_SKEW = timedelta(seconds=2)
+
+
+class _Renewal(NamedTuple):
+    """The task that keeps renewing one Sandbox, and the shutdown time that it may not exceed."""
+
+    task: asyncio.Task[None]
+    max_shutdown_time: datetime | None
 
 
 class KeepAlive:
@@ -34,15 +41,14 @@ class KeepAlive:
         self._requests = requests
         self._tasks = tasks
         self._namespace = namespace
-        self._slots = asyncio.Semaphore(_AT_ONCE)
+        self._slots = asyncio.Semaphore(_MAX_CONCURRENT_RENEWALS)
         self._check: asyncio.Task[None] | None = None
         self._checked_at = 0.0
         self._skew = timedelta()
-        # Maps the UID of each Sandbox to the task that renews it, and to the time that no renewal may exceed.
-        self._renewals: dict[str, tuple[asyncio.Task[None], datetime | None]] = {}
+        self._renewals: dict[str, _Renewal] = {}  # By the Sandbox's UID.
         # Each Sandbox UID has a lock, so that a slow keep-alive renewal cannot overwrite the shutdown time that a later
         # renewal has set with a different period.
-        self._locks = WeakValueDictionary[str, asyncio.Lock]()
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def create(self, body: dict[str, Any], period: timedelta, *, is_relative: bool) -> dict[str, Any]:
         """Create a Sandbox and keep postponing its shutdown time, but never beyond a shutdown time set in `body`.
@@ -51,75 +57,87 @@ class KeepAlive:
         """
         name = body["metadata"]["name"]
         lifetime = body["spec"].get("lifetime", {})
-        latest = datetime.fromisoformat(lifetime["shutdownTime"]) if "shutdownTime" in lifetime else None
+        max_shutdown_time = _shutdown_time_of(lifetime)
+        await self._ensure_checked()
+        if max_shutdown_time is not None and is_relative:
+            max_shutdown_time += self._skew
 
         def rebuild() -> dict[str, Any]:
-            renewed = {"shutdownPolicy": "Delete"} | lifetime | self._lifetime(period, latest)
-            return body | {"spec": body["spec"] | {"lifetime": renewed}}
+            renewed = {"shutdownPolicy": "Delete"} | lifetime  # The user's own policy takes precedence.
+            renewed["shutdownTime"] = self._next_shutdown_time(period, max_shutdown_time)
+            spec = {**body["spec"], "lifetime": renewed}
+            return {**body, "spec": spec}
 
-        await self._ensure_checked()
-        if latest and is_relative:
-            latest += self._skew
         created = await self._requests.create(body, rebuild)
-        await self._start_renewing(name, created["metadata"]["uid"], period, latest)
+        await self._start_renewing(name, created["metadata"]["uid"], period, max_shutdown_time)
         return created
 
     async def take_over(self, body: dict[str, Any], period: timedelta) -> dict[str, Any]:
-        """Renew a stored Sandbox now and from now on, and return it as renewed. An expired one is left unchanged."""
+        """Renew an existing Sandbox, keep renewing it, and return its new state. An expired one is left unchanged."""
         name = body["metadata"]["name"]
         uid = body["metadata"]["uid"]
         lifetime = body["spec"].get("lifetime", {})
-        end = datetime.fromisoformat(lifetime["shutdownTime"]) if "shutdownTime" in lifetime else None
+        shutdown_time = _shutdown_time_of(lifetime)
         policy = lifetime.get("shutdownPolicy")
         await self._ensure_checked()
-        if end is not None and end <= datetime.now(UTC) + self._skew and policy != "Delete":
+        has_expired = shutdown_time is not None and shutdown_time <= self._server_now()
+        if has_expired and policy != "Delete":
             return body
         # Keep-alive must not postpone the shutdown beyond a time that the user set. Keep-alive always sets
         # `shutdownPolicy`, so a shutdown time without a policy is the user's.
-        latest = end if policy is None else None
+        max_shutdown_time = shutdown_time if policy is None else None
         if uid in self._renewals:
-            _, latest = self._renewals[uid]
+            max_shutdown_time = self._renewals[uid].max_shutdown_time
         async with self._lock_for(uid):
-            spec = {"lifetime": {"shutdownPolicy": policy or "Delete"} | self._lifetime(period, latest)}
+            next_shutdown_time = self._next_shutdown_time(period, max_shutdown_time)
+            spec = {"lifetime": {"shutdownPolicy": policy or "Delete", "shutdownTime": next_shutdown_time}}
             renewed = await self._requests.patch(self._namespace, name, uid, spec, needs_slot=False)
-            await self._start_renewing(name, uid, period, latest)
+            await self._start_renewing(name, uid, period, max_shutdown_time)
         return renewed
 
     def _lock_for(self, uid: str) -> asyncio.Lock:
         return self._locks.setdefault(uid, asyncio.Lock())
 
-    async def _start_renewing(self, name: str, uid: str, period: timedelta, latest: datetime | None) -> None:
+    async def _start_renewing(self, name: str, uid: str, period: timedelta, max_shutdown_time: datetime | None) -> None:
         """Renew a Sandbox in the background, in place of this client's earlier renewals of it."""
 
         def forget(task: asyncio.Task[None]) -> None:
-            if self._renewals.get(uid) == (task, latest):
+            current = self._renewals.get(uid)
+            if current is not None and current.task is task:
                 del self._renewals[uid]
 
         earlier = self._renewals.get(uid)
-        task = self._tasks.start(name, uid, self._renew(name, uid, period, latest))
-        self._renewals[uid] = task, latest
+        task = self._tasks.start(name, uid, self._renew(name, uid, period, max_shutdown_time))
+        self._renewals[uid] = _Renewal(task, max_shutdown_time)
         task.add_done_callback(forget)
         if earlier is not None:
-            await cancel(earlier[0])
+            await cancel(earlier.task)
 
-    def _lifetime(self, period: timedelta, latest: datetime | None) -> dict[str, str]:
-        end = datetime.now(UTC) + self._skew + period
-        return {"shutdownTime": timestamp(min(end, latest or end))}
+    def _server_now(self) -> datetime:
+        return datetime.now(UTC) + self._skew
 
-    async def _renew(self, name: str, uid: str, period: timedelta, latest: datetime | None) -> None:
-        pause = interval = period.total_seconds() / _RENEWALS
+    def _next_shutdown_time(self, period: timedelta, max_shutdown_time: datetime | None) -> str:
+        shutdown_time = self._server_now() + period
+        if max_shutdown_time is not None:
+            shutdown_time = min(shutdown_time, max_shutdown_time)
+        return timestamp(shutdown_time)
+
+    async def _renew(self, name: str, uid: str, period: timedelta, max_shutdown_time: datetime | None) -> None:
+        interval = period.total_seconds() / _RENEWALS_PER_PERIOD
+        pause = interval
         while True:
             await asyncio.sleep(pause)
             try:
                 async with self._slots, self._lock_for(uid), asyncio.timeout(interval):
                     await self._ensure_checked()
-                    spec = {"lifetime": self._lifetime(period, latest)}
+                    spec = {"lifetime": {"shutdownTime": self._next_shutdown_time(period, max_shutdown_time)}}
                     await self._requests.patch(self._namespace, name, uid, spec, needs_slot=False)
                 pause = interval
             except SandboxNotFound:
                 return
             except (SandberthError, TimeoutError) as error:
-                if pause == interval:
+                is_first_failure = pause == interval
+                if is_first_failure:
                     LOG.warning("Sandbox %s could not be kept alive, retrying: %s", name, str(error) or "no response")
                 pause = _RETRY_SECONDS
 
@@ -129,22 +147,31 @@ class KeepAlive:
         This happens at most once a minute. Concurrent calls share one check.
         """
         # Use `abs`, so that setting the system clock back triggers a new check instead of postponing it.
-        if abs(time.time() - self._checked_at) < _CLOCK_SECONDS:
+        if abs(time.time() - self._checked_at) < _CHECK_INTERVAL_SECONDS:
             return
         if self._check is None or self._check.done():
-            self._check = self._tasks.start("", "", self._check_permission_and_clock())
+            # The check belongs to no Sandbox, so it has no name or UID.
+            self._check = self._tasks.start(name="", uid="", work=self._check_permission_and_clock())
         await asyncio.shield(self._check)
 
     async def _check_permission_and_clock(self) -> None:
         """Measure the clock skew, and raise Forbidden if the user may not patch Sandboxes to keep them alive."""
-
-        async def skew(connection: Connection) -> timedelta:
-            sent = datetime.now(UTC)
-            theirs = await connection.server_time("/api") or sent
-            now = datetime.now(UTC)
-            return timedelta() if sent - _NO_SKEW < theirs < now + _NO_SKEW else theirs - now
-
+        # Patch a Sandbox that does not exist: the API server checks permissions before it looks for the object.
         with suppress(SandboxNotFound):
             await self._requests.patch(self._namespace, "permission-check", "none", {}, needs_slot=False)
-        self._skew = await self._requests.send("get", "/api", self._namespace, skew, needs_slot=False)
+        self._skew = await self._requests.send("get", "/api", self._namespace, _measure_skew, needs_slot=False)
         self._checked_at = time.time()
+
+
+async def _measure_skew(connection: Connection) -> timedelta:
+    """Return how far the API server's clock is ahead of the local one."""
+    sent_at = datetime.now(UTC)
+    server_time = await connection.server_time("/api") or sent_at
+    received_at = datetime.now(UTC)
+    if sent_at - _MIN_SKEW < server_time < received_at + _MIN_SKEW:
+        return timedelta()
+    return server_time - received_at
+
+
+def _shutdown_time_of(lifetime: dict[str, Any]) -> datetime | None:
+    return datetime.fromisoformat(lifetime["shutdownTime"]) if "shutdownTime" in lifetime else None

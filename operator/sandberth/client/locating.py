@@ -28,25 +28,25 @@ T = TypeVar("T")
 
 _UNPLACED = (None, Phase.PENDING)
 _NOT_STARTED = (*_UNPLACED, Phase.STARTING)
-_POD_REMOVED = (FinishedReason.EXPIRED, FinishedReason.START_DEADLINE_EXCEEDED)
+_REASONS_WITHOUT_POD = (FinishedReason.EXPIRED, FinishedReason.START_DEADLINE_EXCEEDED)
 _FIRST_PAUSE_SECONDS = 0.01
 _MAX_PAUSE_SECONDS = 0.5
 
 
 @dataclass(frozen=True, slots=True)
 class Pod:
-    """One Pod of a Sandbox. `identity` tells it from earlier and later Pods at the same API path.
+    """One Pod of a Sandbox. `identity` distinguishes it from earlier and later Pods at the same API path.
 
     `body` is the Pod as it was found. If the user may not read Pods it is None, and `ending` says how the Sandbox has
     ended, if it has.
 
-    In a warm Pod with `start: OnClaim`, `launched` names the container that runs Sandberth's launcher, the program that
-    waits for the claim and then starts the Sandbox's command.
+    In a warm Pod with `start: OnClaim`, `launcher_container` runs Sandberth's launcher, the program that waits for the
+    claim and then starts the Sandbox's command.
     """
 
     path: str
     identity: str
-    launched: str | None = None
+    launcher_container: str | None = None
     body: dict[str, Any] | None = field(default=None, compare=False)
     ending: str = field(default="", compare=False)
 
@@ -55,7 +55,7 @@ class Pod:
 
         A warm Pod with `start: OnClaim` lacks them in its spec, so there the command runs through a wrapper.
         """
-        if self.launched is not None and container in {self.launched, ""}:
+        if self.launcher_container is not None and container in {self.launcher_container, ""}:
             return [launcher.EXECUTABLE, "exec", launcher.PROGRAM_FILE, *words]
         return words
 
@@ -71,34 +71,38 @@ class Locator:
     async def with_pod(self, request: Callable[[Pod], Awaitable[T]]) -> T:
         """Send a request to the Sandbox's Pod. If that Pod is gone and has been replaced, retry with the new Pod."""
         snapshot = self.last_read()
-        pod = None
-        if is_fresh := snapshot.status.phase in _UNPLACED:
+        is_refreshed = False
+        if snapshot.status.phase in _UNPLACED:
             snapshot = await self.read_sandbox()
+            is_refreshed = True
+        pod = None
         try:
             pod = await self._find(snapshot)
             return await request(pod)
         except SandboxNotFound as error:
-            # `_find` itself reads the Sandbox again after a warm start.
-            if pod is None and (is_fresh or snapshot.is_warm):
+            # Looking again helps only if the Sandbox was stale. After a warm start, `_find` has read it again itself.
+            was_current = is_refreshed or snapshot.is_warm
+            if pod is None and was_current:
                 raise
             snapshot = await self.read_sandbox()
             current = await self._find(snapshot)
-            if current == pod and snapshot.ending:
-                raise _no_pod(snapshot, error.message) from error
             if current == pod:
+                if snapshot.ending:
+                    raise _no_pod_error(snapshot, error.message) from error
                 raise
         return await request(current)
 
     async def confirm(self, pod: Pod) -> None:
         """Raise SandboxNotFound if another Pod may have taken the name of `pod` since it was found."""
         if pod.body is None:
-            is_replaced = _pod_in_status(await self.read_sandbox()) != pod
+            snapshot = await self.read_sandbox()
+            is_replaced = _pod_in_status(snapshot) != pod
         else:
-            # A free name leads to no other Pod, and the last output of a deleted Pod should still be delivered.
+            # A Pod that was deleted but not replaced passes, so that its last output is still delivered.
             body = await self._read_body(pod.path)
             is_replaced = body is not None and body["metadata"]["uid"] != pod.identity
         if is_replaced:
-            raise _lost(self.last_read())
+            raise _lost_pod_error(self.last_read())
 
     async def read_sandbox(self) -> Snapshot:
         """Return the Sandbox as it is now. Raises SandboxNotFound."""
@@ -115,7 +119,7 @@ class Locator:
         async def read(pod: Pod) -> dict[str, Any]:
             body = pod.body or await self.body_of(pod)
             if body is None or body["metadata"].get("deletionTimestamp"):
-                raise _lost(self.last_read())
+                raise _lost_pod_error(self.last_read())
             return body
 
         return await self.with_pod(read)
@@ -124,18 +128,21 @@ class Locator:
         """Return the Sandbox's Pod. After a warm start, wait until the Sandbox owns the warm Pod or a replacement."""
         namespace = snapshot.namespace
         name = snapshot.name
-        was_warm = snapshot.is_warm
         if snapshot.is_suspended:
             raise SandboxNotRunning(namespace, name, "is suspended; resume it first", reason=PlacedReason.SUSPENDED)
         loop_time = asyncio.get_running_loop().time
         seconds = self._requests.timeout_seconds
         deadline = loop_time() + seconds
         tries = 0
+        was_warm = snapshot.is_warm
+        # If the claim fails, the Sandbox is no longer warm, and the loop goes on until its next Pod has started.
         while snapshot.is_warm or (was_warm and snapshot.status.phase in _NOT_STARTED):
-            if snapshot.is_warm and (pod := await self._owned_pod(snapshot)):
-                return pod
+            if snapshot.is_warm:
+                pod = await self._owned_pod(snapshot)
+                if pod is not None:
+                    return pod
             if snapshot.status.phase not in {*_NOT_STARTED, Phase.RUNNING}:
-                raise _no_pod(snapshot)
+                raise _no_pod_error(snapshot)
             if loop_time() >= deadline:
                 raise SandboxNotRunning(namespace, name, f"owns no running Pod after {seconds:g} s; see its conditions")
             tries += 1
@@ -143,7 +150,7 @@ class Locator:
             snapshot = await self.read_sandbox()
         if pod := await self._cold_pod(snapshot):
             return pod
-        raise _no_pod(snapshot)
+        raise _no_pod_error(snapshot)
 
     async def _cold_pod(self, snapshot: Snapshot) -> Pod | None:
         if self._may_read_pods:
@@ -160,10 +167,8 @@ class Locator:
         body = await self._owned_body(snapshot, path)
         if body is None:
             return None
-        # Search all containers, because an admission webhook may have inserted one before the Sandbox's own.
-        containers = body["spec"]["containers"] if snapshot.is_warm else ()
-        launched = (each["name"] for each in containers if launcher.EXECUTABLE in each.get("command", ()))
-        return Pod(path, body["metadata"]["uid"], next(launched, None), body)
+        launcher_container = _launcher_container(body) if snapshot.is_warm else None
+        return Pod(path, body["metadata"]["uid"], launcher_container, body)
 
     async def _owned_body(self, snapshot: Snapshot, path: str) -> dict[str, Any] | None:
         body = await self._read_body(path)
@@ -187,28 +192,41 @@ class Locator:
             raise
 
 
+def _launcher_container(pod: dict[str, Any]) -> str | None:
+    # Search all containers, because an admission webhook may have inserted one before the Sandbox's own.
+    for container in pod["spec"]["containers"]:
+        if launcher.EXECUTABLE in container.get("command", ()):
+            return str(container["name"])
+    return None
+
+
 def _pod_in_status(snapshot: Snapshot) -> Pod | None:
     """Return the Pod of a cold start, if the status says that the Sandbox has one."""
     status = snapshot.status
+    if status.pod_name is None or snapshot.is_warm:
+        return None
     finished = status.condition(SandboxCondition.FINISHED)
-    if status.pod_name is None or snapshot.is_warm or (finished is not None and finished.reason in _POD_REMOVED):
+    if finished is not None and finished.reason in _REASONS_WITHOUT_POD:
         return None
     attempt = status.placement.attempt if status.placement else 0
-    return Pod(pod_path(snapshot.namespace, status.pod_name), f"attempt {attempt}", ending=snapshot.ending)
+    path = pod_path(snapshot.namespace, status.pod_name)
+    return Pod(path, identity=f"attempt {attempt}", ending=snapshot.ending)
 
 
-def _lost(snapshot: Snapshot) -> SandboxNotFound:
+def _lost_pod_error(snapshot: Snapshot) -> SandboxNotFound:
     return SandboxNotFound(snapshot.namespace, snapshot.name, "has lost its Pod", reason="NotFound")
 
 
-def _no_pod(snapshot: Snapshot, message: str = "") -> SandboxNotFound:
+def _no_pod_error(snapshot: Snapshot, message: str = "") -> SandboxNotFound:
     placed = snapshot.status.condition(SandboxCondition.PLACED)
     if snapshot.ending:
         cause = snapshot.ending
     elif snapshot.status.phase not in _UNPLACED:
         cause = "its Pod was deleted"
+    elif placed is not None:
+        cause = f"it is still Pending ({placed.reason}, {placed.message})"
     else:
-        cause = "it is still Pending" + (f" ({placed.reason}, {placed.message})" if placed else "")
+        cause = "it is still Pending"
     return SandboxNotFound(
         snapshot.namespace, snapshot.name, f"has no Pod: {cause}", reason="NotFound", message=message
     )

@@ -23,8 +23,8 @@ from sandberth.kube.api.websocket import PingingWebSocket
 from sandberth.kube.defaults import GVISOR_CLASS
 
 LOG = logging.getLogger(__name__)
-_DATA = b"\x00"
-_PIECE_BYTES = 65_536
+_DATA_CHANNEL = b"\x00"
+_MAX_CHUNK_BYTES = 65_536
 # Port forwarding cannot close only one direction, so a half-closed connection is ended after this many idle seconds.
 _LINGER_SECONDS = 2.0
 # The time limit for diagnosing a failed port forward. It is short, because the local connection stays open meanwhile.
@@ -52,22 +52,25 @@ class Ports:
         self._locator = locator
         self._tasks = tasks
         self._uid = uid
+        # The listeners, by the Sandbox's port and the local address that was requested.
         self._servers: dict[tuple[int, Address], asyncio.Server] = {}
         # The Pod's runtime class: "" if it has none, and None until the Pod has been read.
         self._runtime_class: str | None = None
 
     async def forward(self, port: int, local: Address) -> Address:
         """Forward a local address to a Sandbox's port and return the bound address. A repeated call reuses it."""
-        for number, lowest in ((port, 1), (local.port, 0)):
-            if not isinstance(number, int) or not lowest <= number <= 65_535:
-                raise PortError(f"{number!r} is not a port: give a number from {lowest} to 65535")
+        _check_port(port, min_port=1)
+        _check_port(local.port, min_port=0)
         server = self._servers.get((port, local))
         if server is None or not server.is_serving():
             await self._locator.with_pod(lambda pod: self._sockets.check_access(pod, "portforward"))
-            if GVISOR_CLASS.search(await self._read_runtime_class()):
+            runtime_class = await self._read_runtime_class()
+            if GVISOR_CLASS.search(runtime_class):
                 await self._probe(port)
-            server = self._servers[port, local] = await self._listen(port, local)
-        return Address(*server.sockets[0].getsockname()[:2])
+            server = await self._listen(port, local)
+            self._servers[port, local] = server
+        bound_host, bound_port = server.sockets[0].getsockname()[:2]
+        return Address(bound_host, bound_port)
 
     async def _listen(self, port: int, local: Address) -> asyncio.Server:
         def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -75,6 +78,7 @@ class Ports:
 
         server = await listen(local, accept)
         # Do not use `serve_forever`, because it cannot end while a local program has unread data.
+        # Instead an idle task stands for the server, and cancelling it closes the server.
         listening = self._tasks.start(self._sockets.name, self._uid, asyncio.sleep(math.inf))
         listening.add_done_callback(lambda _: server.close())
         return server
@@ -108,7 +112,8 @@ class Ports:
         if self._runtime_class is None:
             with suppress(SandberthError, TimeoutError):
                 async with asyncio.timeout(_EXPLAIN_SECONDS):
-                    self._runtime_class = (await self._locator.read_pod())["spec"].get("runtimeClassName") or ""
+                    pod = await self._locator.read_pod()
+                    self._runtime_class = pod["spec"].get("runtimeClassName") or ""
         return self._runtime_class or ""
 
     async def _explain(self, failure: str) -> str:
@@ -122,12 +127,17 @@ class Ports:
         )
 
 
+def _check_port(port: object, *, min_port: int) -> None:
+    if not isinstance(port, int) or not min_port <= port <= 65_535:
+        raise PortError(f"{port!r} is not a port: give a number from {min_port} to 65535")
+
+
 async def listen(
     local: Address, accept: Callable[[asyncio.StreamReader, asyncio.StreamWriter], None]
 ) -> asyncio.Server:
     """Start a TCP server on a local address. Raises PortError if the address is not available."""
     try:
-        return await asyncio.start_server(accept, *local)
+        return await asyncio.start_server(accept, local.host, local.port)
     except (OSError, ValueError) as error:
         raise PortError(f"cannot listen on {local}: {error}; choose another local port or address") from error
 
@@ -153,7 +163,9 @@ async def relay(
                 sending = asyncio.create_task(_send(reader, socket))
                 stack.push_async_callback(cancel, sending)
                 if failure := await _receive(socket, writer, sending):
-                    raise PortError(await explain(failure) if explain else failure)
+                    if explain is not None:
+                        failure = await explain(failure)
+                    raise PortError(failure)
         except SandberthError as error:
             LOG.warning("A connection to %s failed: %s", target, error)
         except asyncio.CancelledError:
@@ -164,8 +176,8 @@ async def relay(
 
 
 async def _send(reader: asyncio.StreamReader, socket: PingingWebSocket) -> None:
-    while data := await reader.read(_PIECE_BYTES):
-        await socket.send_bytes(_DATA + data)
+    while data := await reader.read(_MAX_CHUNK_BYTES):
+        await socket.send_bytes(_DATA_CHANNEL + data)
 
 
 async def _receive(socket: PingingWebSocket, writer: asyncio.StreamWriter, sending: asyncio.Task[None]) -> str | None:
@@ -187,8 +199,8 @@ async def _receive(socket: PingingWebSocket, writer: asyncio.StreamWriter, sendi
         channel = message.data[:1]
         content = message.data[1:]
         if channel not in opened:
-            opened.add(channel)
-        elif channel == _DATA:
+            opened.add(channel)  # Skip the channel's first message, which holds only the port number.
+        elif channel == _DATA_CHANNEL:
             writer.write(content)
             await writer.drain()
         else:
@@ -198,13 +210,17 @@ async def _receive(socket: PingingWebSocket, writer: asyncio.StreamWriter, sendi
 async def _first_failure(socket: PingingWebSocket) -> str | None:
     """Return the node's failure, or None as soon as data arrives or the websocket ends."""
     opened: set[bytes] = set()
-    while (message := await socket.receive(_EXPLAIN_SECONDS)).type is aiohttp.WSMsgType.BINARY:
+    while True:
+        message = await socket.receive(_EXPLAIN_SECONDS)
+        if message.type is not aiohttp.WSMsgType.BINARY:
+            return None
         channel = message.data[:1]
-        content = message.data[1:]
-        if channel in opened:
-            return None if channel == _DATA else _failure_of(content)
-        opened.add(channel)
-    return None
+        if channel not in opened:
+            opened.add(channel)
+        elif channel == _DATA_CHANNEL:
+            return None
+        else:
+            return _failure_of(message.data[1:])
 
 
 def _failure_of(content: bytes) -> str:

@@ -33,19 +33,19 @@ from sandberth.kube.api.kubeconfig import ClusterAccess
 from sandberth.kube.api.paths import sandbox_path
 from sandberth.kube.api.retries import client_pause
 from sandberth.kube.names import PREFIX, SANDBOXES
-from sandberth.kube.newfields import FIELD_ANNOTATIONS, required_by
+from sandberth.kube.newfields import FIELD_ANNOTATIONS, NewField, required_by
 
 T = TypeVar("T")
 
 LOG = logging.getLogger(__name__)
-# The limit on one client's concurrent requests, not counting watches, logs and commands. A higher limit adds no
-# throughput and delays the operator (docs/performance.md).
-_AT_ONCE = 16
-_LOGIN_SECONDS = 3.0  # Retry rejected credentials only briefly, because retries rarely fix them.
+# Watches, logs and commands do not count. A higher limit adds no throughput and delays the operator
+# (docs/performance.md).
+_MAX_CONCURRENT_REQUESTS = 16
+_LOGIN_RETRY_SECONDS = 3.0  # Retry rejected credentials only briefly, because retries rarely fix them.
 # After a change of network the open connections fall silent, while new ones work. So the first try gets only this long.
 _FIRST_TRY_SECONDS = 5.0
 _PAGE_SIZE = 500
-_INVALID = frozenset({"Invalid", "BadRequest"})
+_INVALID_REASONS = frozenset({"Invalid", "BadRequest"})
 
 
 class Requests:
@@ -57,7 +57,7 @@ class Requests:
         self._connection = Connection(access, connections=0, timeout_seconds=timeout_seconds)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_logged_in = False
-        self._slots = asyncio.Semaphore(_AT_ONCE)
+        self._slots = asyncio.Semaphore(_MAX_CONCURRENT_REQUESTS)
 
     async def connection(self) -> Connection:
         """Return the open connection. Raises RuntimeError if called from a different event loop than before."""
@@ -65,7 +65,7 @@ class Requests:
         if self._loop is None:
             self._loop = loop
             # Create a new semaphore, because the old one may be bound to an event loop from before `close`.
-            self._slots = asyncio.Semaphore(_AT_ONCE)
+            self._slots = asyncio.Semaphore(_MAX_CONCURRENT_REQUESTS)
             await self._connection.__aenter__()
         elif self._loop is not loop:
             raise RuntimeError("an AsyncClient belongs to the event loop that it was first used in; make one for each")
@@ -89,21 +89,23 @@ class Requests:
         path = sandbox_path(namespace)
 
         async def send(connection: Connection) -> dict[str, Any]:
-            return whole_object(await connection.post(path, rebuild() if rebuild else body, params), "POST", path)
+            current_body = rebuild() if rebuild else body
+            return whole_object(await connection.post(path, current_body, params), "POST", path)
 
+        unknown_outcome = f"Whether Sandbox {namespace}/{name} was created is unknown."
         try:
             return await self.send("create", SANDBOXES, namespace, send, name=name)
         except InvalidSandbox as error:
-            # An older admission policy rejects the annotation of a new field with a misleading message. It does not
-            # say which annotation, but the policy surely lacks the newest field.
-            reserved = {key for key in body["metadata"].get("annotations", ()) if key.startswith(PREFIX)}
-            if reserved and reserved <= FIELD_ANNOTATIONS and PREFIX in error.fields.get("metadata.annotations", ""):
-                raise InvalidSandbox(namespace, name, {required_by(reserved)[-1].path: OUTDATED_POLICY}) from error
+            if (field := _field_unknown_to_policy(body, error)) is not None:
+                raise InvalidSandbox(namespace, name, {field.path: OUTDATED_POLICY}) from error
             raise
-        except (ApiError, Unreachable) as error:
-            if isinstance(error, Unreachable) or error.is_transient:
-                error.add_note(f"Whether Sandbox {namespace}/{name} was created is unknown.")
-            if isinstance(error, Unreachable) or not error.already_exists:
+        except Unreachable as error:
+            error.add_note(unknown_outcome)
+            raise
+        except ApiError as error:
+            if error.is_transient:
+                error.add_note(unknown_outcome)
+            if not error.already_exists:
                 raise
             found = await self.get(namespace, name)
             managers = [entry.get("manager") for entry in found["metadata"].get("managedFields") or ()]
@@ -129,14 +131,16 @@ class Requests:
 
         while True:
             try:
-                page = msgspec.json.decode(await self.send("list", SANDBOXES, namespace, send))
+                content = await self.send("list", SANDBOXES, namespace, send)
             except ApiError as error:
-                if not error.gone or not page_params.get("continue"):
+                is_first_page = not page_params.get("continue")
+                if is_first_page or not error.gone:
                     raise
                 # The API server's pagination token has expired, so start again at the first page.
                 found = []
                 page_params["continue"] = ""
                 continue
+            page = msgspec.json.decode(content)
             found += page.get("items") or ()
             page_params["continue"] = page["metadata"].get("continue") or ""
             if not page_params["continue"]:
@@ -197,39 +201,41 @@ class Requests:
             self._has_logged_in = True
         loop = asyncio.get_running_loop()
         failures = 0
-        began_at = inf
-        try_seconds = _FIRST_TRY_SECONDS if self.timeout_seconds > 2 * _FIRST_TRY_SECONDS else inf
+        began_at = inf  # Becomes the time at which the first try got its slot.
+        has_time_for_second_try = self.timeout_seconds > 2 * _FIRST_TRY_SECONDS
+        max_try_seconds = _FIRST_TRY_SECONDS if has_time_for_second_try else inf
         while True:
+            slot = self._slots if needs_slot else nullcontext()
             try:
-                async with self._slots if needs_slot else nullcontext():
+                async with slot:
                     began_at = min(began_at, loop.time())
                     deadline = began_at + self.timeout_seconds
-                    try_ends_at = min(deadline, loop.time() + try_seconds)
+                    try_ends_at = min(deadline, loop.time() + max_try_seconds)
                     async with asyncio.timeout_at(try_ends_at):
                         return await request(connection)
             except TimeoutError as error:
                 connection.retire_connections()
                 if try_ends_at == deadline:
                     raise Unreachable(verb, f"{resource} in namespace {namespace}", error) from error
-                try_seconds = inf
-                wait = 0.0
+                max_try_seconds = inf
+                pause = 0.0
             except (ApiError, Unreachable) as error:
                 failures += 1
-                wait = client_pause(error, failures)
-                is_final = isinstance(error, ApiError) and error.is_definite_refusal
-                is_login = isinstance(error, ApiError) and error.status == 401
-                last = min(deadline, began_at + _LOGIN_SECONDS) if is_login else deadline
-                if is_final or loop.time() + wait > last:
+                pause = client_pause(error, failures)
+                is_refused = isinstance(error, ApiError) and error.is_definite_refusal
+                is_unauthorized = isinstance(error, ApiError) and error.status == 401
+                retry_until = min(deadline, began_at + _LOGIN_RETRY_SECONDS) if is_unauthorized else deadline
+                if is_refused or loop.time() + pause > retry_until:
                     raise self.translated(error, verb, resource, namespace, name) from error
-                LOG.debug("%s %s: %s; next try in %.1f s", verb, resource, error, wait)
-            await asyncio.sleep(wait)
+                LOG.debug("%s %s: %s; next try in %.1f s", verb, resource, error, pause)
+            await asyncio.sleep(pause)
 
     def translated(self, error: SandberthError, verb: str, resource: str, namespace: str, name: str) -> SandberthError:
         """Convert an API error to the client's more specific exception, or return it unchanged if there is none."""
         if not isinstance(error, ApiError):
             return error
         is_creation = verb == "create" and resource == SANDBOXES
-        if is_creation and (error.reason in _INVALID or denial_of(error) is not None):
+        if is_creation and (error.reason in _INVALID_REASONS or denial_of(error) is not None):
             return InvalidSandbox(namespace, name, explain_outdated(fields_of(error)))
         if error.reason == "Forbidden" or (error.status == 403 and not error.reason):
             return Forbidden(error, verb, resource, namespace)
@@ -239,3 +245,18 @@ class Requests:
             if not is_creation:
                 return SandboxNotFound(namespace, name, "does not exist", reason="NotFound", message=error.message)
         return error
+
+
+def _field_unknown_to_policy(body: dict[str, Any], error: InvalidSandbox) -> NewField | None:
+    """Return the new field for which an older admission policy has rejected a Sandbox, or None for other errors.
+
+    Such a policy rejects the field's annotation with a misleading message. It does not say which annotation, but it
+    certainly lacks the newest field.
+    """
+    annotations = body["metadata"].get("annotations", ())
+    reserved = {key for key in annotations if key.startswith(PREFIX)}
+    if not reserved or not reserved.issubset(FIELD_ANNOTATIONS):
+        return None
+    if PREFIX not in error.fields.get("metadata.annotations", ""):
+        return None
+    return required_by(reserved)[-1]

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
-from typing import Any, Literal, Self, overload
+from typing import Any, Literal, NamedTuple, Self, overload
 
 from sandberth.client.commands.arguments import Env, Timeout, User, Words, bytes_of, check_byte_limit, command_of
 from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, ExecResult, Executor
@@ -24,7 +24,7 @@ from sandberth.client.ports import Address, Ports
 from sandberth.client.requests import Requests
 from sandberth.client.sockets import Sockets
 from sandberth.client.tasks import Tasks
-from sandberth.client.watching import Follower, Gone, Mailbox, ReadAgain
+from sandberth.client.watching import Gone, Mailbox, ReadAgain, SharedWatch
 from sandberth.kube.names import Phase
 from sandberth.kube.resources.sandbox import SandboxStatus
 
@@ -33,13 +33,23 @@ EXEC_SECONDS = 60.0
 _LONG_AGO = "2000-01-01T00:00:00Z"  # Setting this shutdown time ends a Sandbox at once, even if the clocks disagree.
 
 
+class _Deadline(NamedTuple):
+    """When a wait times out by the event loop's clock, and the limit that its error then names."""
+
+    at: float | None
+    limit_seconds: float
+
+
+_NO_DEADLINE = _Deadline(None, 0.0)
+
+
 class AsyncSandbox:
     """One Sandbox. Properties show the state last read by `wait`, `refresh` or the call that returned it."""
 
     def __init__(
         self,
         requests: Requests,
-        follower: Follower,
+        shared_watch: SharedWatch,
         snapshot: Snapshot,
         tasks: Tasks,
         *,
@@ -48,7 +58,7 @@ class AsyncSandbox:
     ) -> None:
         self._shells = shells
         self._requests = requests
-        self._follower = follower
+        self._shared_watch = shared_watch
         self._snapshot = snapshot
         self._locator = Locator(requests, lambda: self._snapshot)
         self._tasks = tasks
@@ -130,29 +140,36 @@ class AsyncSandbox:
         check_wait(self.namespace, self.name, until, timeout=timeout, placed_within=placed_within)
         until = until or "ready"
         loop_time = asyncio.get_running_loop().time
-        began_at = unplaced_at = loop_time()
-        async with self._follower.subscribe(self.name) as mailbox:
+        began_at = loop_time()
+        unplaced_since = began_at
+        async with self._shared_watch.subscribe(self.name) as mailbox:
             while True:
                 was_placed = self._snapshot.is_placed()
-                limits = [(began_at, timeout), (unplaced_at, None if was_placed else placed_within)]
-                due = [(since + limit, limit) for since, limit in limits if limit is not None]
-                deadline, seconds = min(due, default=(None, 0.0))
+                deadlines = []
+                if timeout is not None:
+                    deadlines.append(_Deadline(began_at + timeout, timeout))
+                if placed_within is not None and not was_placed:
+                    deadlines.append(_Deadline(unplaced_since + placed_within, placed_within))
+                deadline = min(deadlines, default=_NO_DEADLINE)
                 try:
-                    async with asyncio.timeout_at(deadline):
+                    async with asyncio.timeout_at(deadline.at):
                         self._snapshot = await self._next_snapshot(mailbox)
                 except TimeoutError as error:
-                    late = self._snapshot.timeout_error(until, seconds)
-                    if self._follower.last_error is not None:
-                        late.add_note(f"The API server could not be watched meanwhile: {self._follower.last_error}")
-                    raise late from error
-                if was_placed:
-                    unplaced_at = loop_time()
+                    raise self._timeout_error(until, deadline.limit_seconds) from error
+                if was_placed:  # If the Sandbox has just lost its node, `placed_within` starts again.
+                    unplaced_since = loop_time()
                 if self._snapshot.has_reached(until):
                     return self
 
+    def _timeout_error(self, until: Milestone, seconds: float) -> SandboxTimeout:
+        error = self._snapshot.timeout_error(until, seconds)
+        if self._shared_watch.last_error is not None:
+            error.add_note(f"The API server could not be watched meanwhile: {self._shared_watch.last_error}")
+        return error
+
     async def wait_deleted(self, *, timeout: float | None = START_SECONDS) -> None:  # noqa: ASYNC109
         """Wait until the Sandbox is deleted. Raises TimeoutError."""
-        async with asyncio.timeout(timeout), self._follower.subscribe(self.name) as mailbox:
+        async with asyncio.timeout(timeout), self._shared_watch.subscribe(self.name) as mailbox:
             try:
                 while True:
                     await self._next_snapshot(mailbox)
@@ -174,12 +191,16 @@ class AsyncSandbox:
         Returns when the operator has confirmed it. Raises SandboxFailed if the Sandbox has ended, and SandboxTimeout.
         """
         await self._patch({"suspended": True})
-        # Wait until the operator has observed the patched generation, because the status may still show an earlier
-        # suspension.
-        asked = self.manifest["metadata"]["generation"]
+        patched_generation: int = self.manifest["metadata"]["generation"]
+
+        def is_confirmed() -> bool:
+            # Until the operator has observed the patch, the status may still show an earlier suspension.
+            observed_generation = self.status.observed_generation or 0
+            return self._snapshot.is_suspended and observed_generation >= patched_generation
+
         try:
-            async with asyncio.timeout(timeout), self._follower.subscribe(self.name) as mailbox:
-                while not self._snapshot.is_suspended or (self.status.observed_generation or 0) < asked:
+            async with asyncio.timeout(timeout), self._shared_watch.subscribe(self.name) as mailbox:
+                while not is_confirmed():
                     self._snapshot.check_not_ended("suspended")
                     self._snapshot = await self._next_snapshot(mailbox)
         except TimeoutError as error:
@@ -191,7 +212,9 @@ class AsyncSandbox:
         """Start a suspended Sandbox again in a new Pod, and `wait` for it. `until=None` does not wait."""
         await self._patch({"suspended": None})
         self._snapshot.check_not_ended("resumed")
-        return self if until is None else await self.wait(until, timeout=timeout)
+        if until is None:
+            return self
+        return await self.wait(until, timeout=timeout)
 
     async def stop(self) -> None:
         """End the Sandbox, by moving its shutdown time into the past. Its shutdown policy applies."""

@@ -58,13 +58,12 @@ class Sockets:
             async with asyncio.timeout(self.requests.timeout_seconds):
                 while True:
                     try:
-                        return await stack.enter_async_context(
-                            connection.websocket(path, query, protocols=channels.PROTOCOLS)
-                        )
+                        opening = connection.websocket(path, query, protocols=channels.PROTOCOLS)
+                        return await stack.enter_async_context(opening)
                     except (ApiError, NotConnected) as error:
                         if isinstance(error, ApiError) and error.status not in _BUSY_CODES:
                             raise self._rejection(error, subresource) from error
-                        failures = failures + 1
+                        failures += 1
                         last_error = error
                         await asyncio.sleep(client_pause(error, failures))
                     await self.locator.confirm(pod)

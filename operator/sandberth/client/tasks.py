@@ -25,10 +25,13 @@ class Tasks:
 
     async def stop(self, name: str, uid: str | None = None) -> None:
         """Cancel the client's asyncio tasks for a Sandbox, or without a UID for all that had its name."""
-        await cancel(*(task for task, owner in self._running.get(name, {}).items() if uid in {None, owner}))
+        owners = self._running.get(name, {})
+        tasks = [task for task, owner_uid in owners.items() if uid is None or owner_uid == uid]
+        await cancel(*tasks)
 
     async def stop_all(self) -> None:
-        await cancel(*(task for tasks in self._running.values() for task in tasks))
+        tasks = [task for owners in self._running.values() for task in owners]
+        await cancel(*tasks)
 
 
 async def cancel(*tasks: asyncio.Task[Any]) -> None:

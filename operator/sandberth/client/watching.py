@@ -63,7 +63,7 @@ Update = ReadAgain | Gone | dict[str, Any]
 
 
 class _LostPosition(Exception):  # noqa: N818
-    pass
+    """The watch cannot resume from its last resourceVersion, so changes may have been missed."""
 
 
 class Mailbox:
@@ -96,7 +96,7 @@ class Mailbox:
         self._arrival.set()
 
 
-class Follower:
+class SharedWatch:
     """Runs one shared watch on the Sandboxes of a namespace and delivers updates to waiting callers."""
 
     def __init__(self, requests: Requests, namespace: str) -> None:
@@ -106,8 +106,8 @@ class Follower:
         self._mailboxes: dict[str, list[Mailbox]] = {}
         self._task: asyncio.Task[None] | None = None
         self._position: str | None = None  # The resourceVersion from which the watch resumes.
-        self._only: str | None = None  # If the open watch is limited to one Sandbox, this is that Sandbox's name.
-        self._narrow = asyncio.Timeout(None)
+        self._watched_name: str | None = None  # Set only while the open watch is limited to one Sandbox.
+        self._watch_timeout = asyncio.Timeout(None)  # Has no deadline. Giving it one interrupts the open watch.
         self.last_error: str | None = None  # The error that keeps the watch from connecting, or None.
         self._rng = Random()
 
@@ -124,11 +124,11 @@ class Follower:
             self._position = None
             self._task = asyncio.create_task(self._run())
         elif self._position is not None:
-            if self._only not in {None, name}:
-                self._only = None
+            if self._watched_name is not None and self._watched_name != name:
+                self._watched_name = None
                 # The open watch covers only one Sandbox, and not the one requested now. End the watch, so that it is
                 # reopened for the whole namespace.
-                self._narrow.reschedule(0)
+                self._watch_timeout.reschedule(0)
             mailbox.put(READ_AGAIN)
         try:
             yield mailbox
@@ -145,56 +145,68 @@ class Follower:
         if task is not None:
             await cancel(task)
 
-    def _each(self) -> list[Mailbox]:
+    def _all_mailboxes(self) -> list[Mailbox]:
         return [mailbox for mailboxes in self._mailboxes.values() for mailbox in mailboxes]
 
     async def _run(self) -> None:
         """Watch Sandboxes until cancelled. If the API server rejects the watch, every waiting caller gets the error."""
         try:
-            connection = await self._requests.connection()
-            failures = 0
-            while True:
-                await asyncio.sleep(watch_pause(failures, self._rng) if failures else 0)
-                began = time.monotonic()
-                try:
-                    if self._position is None:
-                        self._position = await self._current_version()
-                        for mailbox in self._each():
-                            mailbox.put(READ_AGAIN)
-                    self.last_error = None
-                    if await self._watch_until_widened(connection):
-                        continue
-                except (_LostPosition, Unreachable, ApiError) as error:
-                    self.last_error = str(error)
-                    LOG.debug("The watch of %s broke: %s", self._path, error)
-                    if isinstance(error, _LostPosition) or (isinstance(error, ApiError) and error.gone):
-                        self._position = None
-                    elif isinstance(error, ApiError) and error.is_definite_refusal:
-                        raise
-                was_short = time.monotonic() - began < _SHORT_WATCH_SECONDS
-                failures = failures + 1 if was_short else 0
+            await self._keep_watching()
         except SandberthError as error:
-            for mailbox in self._each():
-                mailbox.fail(self._requests.translated(error, "watch", SANDBOXES, self._namespace, ""))
+            for mailbox in self._all_mailboxes():
+                mailbox.fail(self._requests.translated(error, "watch", SANDBOXES, self._namespace, name=""))
+
+    async def _keep_watching(self) -> None:
+        """Reopen the watch whenever it ends, with a growing pause if it keeps ending at once."""
+        connection = await self._requests.connection()
+        failures = 0
+        while True:
+            pause = watch_pause(failures, self._rng) if failures else 0
+            await asyncio.sleep(pause)
+            began_at = time.monotonic()
+            try:
+                await self._ensure_position()
+                self.last_error = None
+                was_widened = await self._watch_until_widened(connection)
+                if was_widened:
+                    continue
+            except (_LostPosition, Unreachable, ApiError) as error:
+                self.last_error = str(error)
+                LOG.debug("The watch of %s broke: %s", self._path, error)
+                has_expired = isinstance(error, ApiError) and error.gone
+                if has_expired or isinstance(error, _LostPosition):
+                    self._position = None
+                elif isinstance(error, ApiError) and error.is_definite_refusal:
+                    raise
+            was_short = time.monotonic() - began_at < _SHORT_WATCH_SECONDS
+            failures = failures + 1 if was_short else 0
+
+    async def _ensure_position(self) -> None:
+        """If the watch cannot resume, start at the current version and have every waiter read its Sandbox again."""
+        if self._position is None:
+            self._position = await self._current_version()
+            for mailbox in self._all_mailboxes():
+                mailbox.put(READ_AGAIN)
 
     async def _current_version(self) -> str:
         async def send(connection: Connection) -> bytes:
             return await connection.list(self._path, {"limit": 1}, timeout_seconds=None)
 
         page = await self._requests.send("list", SANDBOXES, self._namespace, send)
-        return str(msgspec.json.decode(page, type=_Header).metadata.resource_version)
+        return _HEADERS.decode(page).metadata.resource_version
 
     async def _watch_until_widened(self, connection: Connection) -> bool:
-        """Deliver changes until the server ends the watch, or a single-name watch must cover more names."""
+        """Deliver changes until the watch ends. Return True if it was interrupted, because it must cover more names."""
         if len(self._mailboxes) == 1:
-            (self._only,) = self._mailboxes
+            self._watched_name = next(iter(self._mailboxes))
         try:
-            async with asyncio.timeout(None) as self._narrow:
+            async with asyncio.timeout(None) as timeout:
+                self._watch_timeout = timeout
                 await self._watch(connection)
         except TimeoutError:
             return True
         finally:
-            self._only = None
+            self._watched_name = None
         return False
 
     async def _watch(self, connection: Connection) -> None:
@@ -204,8 +216,8 @@ class Follower:
             "allowWatchBookmarks": "true",
             "timeoutSeconds": self._rng.randint(240, 300),
         }
-        if self._only is not None:
-            params["fieldSelector"] = f"metadata.name={self._only}"
+        if self._watched_name is not None:
+            params["fieldSelector"] = f"metadata.name={self._watched_name}"
         async with aclosing(connection.watch_lines(self._path, params)) as lines:
             async for line in lines:
                 self._deliver(line)
@@ -213,15 +225,19 @@ class Follower:
     def _deliver(self, line: bytes) -> None:
         try:
             event = _EVENTS.decode(line)
+            content = bytes(event.object)
             if event.type == "ERROR":
-                raise _LostPosition(bytes(event.object).decode("utf-8", "replace"))
-            header = _HEADERS.decode(bytes(event.object)).metadata
-            mailboxes = self._mailboxes.get(header.name, ())
+                raise _LostPosition(content.decode("utf-8", "replace"))
+            metadata = _HEADERS.decode(content).metadata
+            mailboxes = self._mailboxes.get(metadata.name, ())
             if event.type != "BOOKMARK" and mailboxes:
-                is_gone = event.type == "DELETED"
-                update = Gone(int(header.resource_version)) if is_gone else msgspec.json.decode(bytes(event.object))
+                update: Update
+                if event.type == "DELETED":
+                    update = Gone(int(metadata.resource_version))
+                else:
+                    update = msgspec.json.decode(content)
                 for mailbox in mailboxes:
                     mailbox.put(update)
         except (msgspec.MsgspecError, ValueError) as error:
             raise _LostPosition(str(error)) from error
-        self._position = header.resource_version
+        self._position = metadata.resource_version

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.client.background import BackgroundLoop, _Threads, iterate
+from sandberth.client.background import BackgroundLoop, _ThreadPerCall, iterate
 from sandberth.client.blocking import Client
 from sandberth.kube.api.errors import Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess
@@ -29,7 +29,7 @@ async def work():
         await asyncio.sleep(600)
     finally:
         await asyncio.sleep(0)
-        print("tidied up", flush=True)
+        print("cleaned up", flush=True)
 
 loop = BackgroundLoop()
 try:
@@ -39,7 +39,7 @@ except KeyboardInterrupt:
 """
 
 
-OUTLIVING = """
+OUTLIVING_MAIN_THREAD = """
 import asyncio, threading
 from sandberth.client.background import BackgroundLoop
 
@@ -87,13 +87,17 @@ async def test_blocking_client_works_in_a_thread_that_already_runs_an_event_loop
 
 def test_blocking_client_runs_calls_from_several_threads_concurrently() -> None:
     loop = BackgroundLoop()
-    everybody = threading.Barrier(4, timeout=30)
+    barrier = threading.Barrier(4, timeout=30)
 
     async def meet() -> int:
-        return await asyncio.to_thread(everybody.wait)
+        return await asyncio.to_thread(barrier.wait)
 
     found: list[int] = []
-    threads = [threading.Thread(target=lambda: found.append(loop.call(meet()))) for _ in range(4)]
+
+    def call() -> None:
+        found.append(loop.call(meet()))
+
+    threads = [threading.Thread(target=call) for _ in range(4)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -105,33 +109,33 @@ def test_blocking_client_runs_calls_from_several_threads_concurrently() -> None:
 
 def test_closing_the_blocking_client_cancels_a_running_coroutine_and_lets_it_clean_up() -> None:
     loop = BackgroundLoop()
-    under_way = threading.Event()
-    seen = list[str]()
+    started = threading.Event()
+    seen: list[str] = []
 
     async def work() -> None:
         try:
-            under_way.set()
+            started.set()
             await asyncio.Event().wait()
         finally:
             await asyncio.sleep(0)
-            seen.append("tidied up")
+            seen.append("cleaned up")
 
-    async def last() -> None:
+    async def cleanup() -> None:
         seen.append("closed")
 
     def call() -> None:
         with pytest.raises(RuntimeError, match="closed by another thread"):
             loop.call(work())
-        seen.append("told")
+        seen.append("raised")
 
     thread = threading.Thread(target=call, daemon=True)
     thread.start()
-    assert under_way.wait(30)
-    loop.close(last)
+    assert started.wait(30)
+    loop.close(cleanup)
     thread.join(30)
 
-    assert seen[0] == "tidied up"
-    assert sorted(seen) == ["closed", "tidied up", "told"]
+    assert seen[0] == "cleaned up"
+    assert sorted(seen) == ["cleaned up", "closed", "raised"]
 
 
 @pytest.mark.slow
@@ -146,13 +150,13 @@ def test_blocking_client_lets_the_running_coroutine_clean_up_after_ctrl_c(interr
         [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False, timeout=60
     )
 
-    assert done.stdout == "tidied up\ninterrupted\n", done.stderr
+    assert done.stdout == "cleaned up\ninterrupted\n", done.stderr
 
 
 @pytest.mark.slow
 def test_blocking_client_still_resolves_host_names_after_the_main_thread_exits() -> None:
     done = subprocess.run(
-        [sys.executable, "-c", OUTLIVING], cwd=ROOT, capture_output=True, text=True, check=False, timeout=60
+        [sys.executable, "-c", OUTLIVING_MAIN_THREAD], cwd=ROOT, capture_output=True, text=True, check=False, timeout=60
     )
 
     assert done.stdout == "found\n", done.stderr
@@ -161,22 +165,22 @@ def test_blocking_client_still_resolves_host_names_after_the_main_thread_exits()
 def test_client_executor_skips_a_call_that_is_cancelled_before_its_thread_starts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    begin: list[Callable[[], None]] = []
+    targets: list[Callable[[], None]] = []
 
-    class Later:
+    class DeferredThread:
         """A fake thread whose target runs only when the test calls it."""
 
         def __init__(self, *, target: Callable[[], None], **_: object) -> None:
-            self.start = lambda: begin.append(target)
+            self.start = lambda: targets.append(target)
 
-    monkeypatch.setattr(threading, "Thread", Later)
-    made: list[int] = []
-    outcome = _Threads().submit(made.append, 1)
+    monkeypatch.setattr(threading, "Thread", DeferredThread)
+    calls: list[int] = []
+    outcome = _ThreadPerCall().submit(calls.append, 1)
 
     assert outcome.cancel()
-    begin[0]()
+    targets[0]()
 
-    assert made == []
+    assert calls == []
 
 
 def test_blocking_client_raises_instead_of_deadlocking_if_called_from_its_own_event_loop() -> None:
@@ -205,7 +209,7 @@ def test_garbage_collected_client_closes_its_connections_and_stops_its_thread() 
     assert session.closed
 
 
-def test_a_client_may_be_used_again_after_it_was_closed() -> None:
+def test_client_can_be_used_again_after_it_was_closed() -> None:
     client = Client(access=ClusterAccess("http://127.0.0.1:9"), request_timeout=0.2)
 
     def ask() -> None:
@@ -267,14 +271,15 @@ def test_closing_the_loop_closes_unfinished_generators_without_errors(caplog):
             async for line in lines:
                 yield line
 
-    async def last():
+    async def cleanup():
         closed.append("connection")
 
     loop = BackgroundLoop()
     threads = set(threading.enumerate())
     lines = iterate(loop, outer(), str)
     assert next(lines) == "line"
-    loop.close(last)
+    loop.close(cleanup)
     lines.close()
-    assert (closed, caplog.text) == (["stream", "connection"], "")
+    assert closed == ["stream", "connection"]
+    assert caplog.text == ""
     assert set(threading.enumerate()) <= threads

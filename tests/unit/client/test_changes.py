@@ -17,9 +17,9 @@ def a_state(uid: str, version: int) -> Body:
 async def read_events(changes: Changes) -> list[tuple[str, str, int]]:
     found: list[tuple[str, str, int]] = []
     changes.wake()
-    while (change := await changes.next()) is not None:
-        metadata = change[1]["metadata"]
-        found.append((change[0], metadata["uid"], int(metadata["resourceVersion"])))
+    while (event := await changes.next()) is not None:
+        metadata = event.body["metadata"]
+        found.append((event.change, metadata["uid"], int(metadata["resourceVersion"])))
         changes.wake()
     return found
 
@@ -42,8 +42,8 @@ async def test_client_watch_gives_a_slow_reader_the_latest_state_of_every_sandbo
     steps: list[tuple[str, bool]], reads: set[int]
 ) -> None:
     changes = Changes()
-    there = dict[str, Body]()
-    known = dict[str, int]()
+    stored: dict[str, Body] = {}
+    known: dict[str, int] = {}
 
     async def read() -> None:
         for change, uid, version in await read_events(changes):
@@ -52,15 +52,15 @@ async def test_client_watch_gives_a_slow_reader_the_latest_state_of_every_sandbo
             if change == "DELETED":
                 del known[uid]
 
-    for version, (uid, stays) in enumerate(steps):
-        old = there.pop(uid, None)
-        new = a_state(uid, version) if stays else None
+    for version, (uid, exists) in enumerate(steps):
+        old = stored.pop(uid, None)
+        new = a_state(uid, version) if exists else None
         if new is not None:
-            there[uid] = new
+            stored[uid] = new
         if old is not None or new is not None:
             changes.put(old, new)
         if version in reads:
             await read()
     await read()
 
-    assert known == {uid: int(body["metadata"]["resourceVersion"]) for uid, body in there.items()}
+    assert known == {uid: int(body["metadata"]["resourceVersion"]) for uid, body in stored.items()}

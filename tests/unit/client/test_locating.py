@@ -37,7 +37,8 @@ async def send_and_close(request, *messages):
 
 async def missing_shell(request):
     """Answer an exec as the launcher of a warm Pod does if the image lacks the shell."""
-    error = f'exec: "{request.query.getall("command")[-3]}": executable file not found in $PATH\n'
+    shell = request.query.getall("command")[-3]
+    error = f'exec: "{shell}": executable file not found in $PATH\n'
     exit_127 = {"reason": "NonZeroExitCode", "details": {"causes": [{"reason": "ExitCode", "message": "127"}]}}
     return await send_and_close(request, b"\x02" + error.encode(), b"\x03" + json.dumps(exit_127).encode())
 
@@ -53,7 +54,7 @@ def commands(server):
     return [request.query.getall("command") for request in server.seen if "command" in request.query]
 
 
-def used(server):
+def used_subresources(server):
     return [request.path.partition("/pods/")[2] for request in server.seen if "container" in request.query]
 
 
@@ -80,18 +81,20 @@ async def test_logs_are_read_from_a_warm_pod_only_once_the_sandbox_owns_that_pod
     server.answer(warm("pool-2")).answer(a_pod()).answer(b"mine").answer(a_pod())
 
     assert await sandbox.logs() == "mine"
-    assert used(server) == ["pool-2/log"]
+    assert used_subresources(server) == ["pool-2/log"]
     # Reading logs does not update the Sandbox's cached `pod_name`. Only wait() and refresh() do.
     assert sandbox.pod_name == "pool-1"
 
 
 async def test_exec_waits_for_a_new_pod_if_the_sandbox_failed_to_take_a_warm_pod(server, sandbox):
     server.answer(status(404, "NotFound"), status=404).answer(a_sandbox(phase="Starting"))
-    server.answer(a_sandbox(phase="Running")).answer(a_pod()).requests.extend(WITHOUT_SHELL)
+    server.answer(a_sandbox(phase="Running")).answer(a_pod())
+    server.requests.extend(WITHOUT_SHELL)
 
     await sandbox.exec(["true"])
 
-    assert (set(used(server)), commands(server)[-1]) == ({"box/exec"}, ["true"])
+    assert set(used_subresources(server)) == {"box/exec"}
+    assert commands(server)[-1] == ["true"]
 
 
 @pytest.mark.parametrize("phase", ["", "Running"])
@@ -105,7 +108,7 @@ async def test_client_reads_logs_from_a_warm_pod_that_the_sandbox_took_after_the
     sandbox = await client.get("box")
 
     assert [line async for line in sandbox.logs(follow=True)] == ["", "two"]
-    assert used(server)[-1] == "pool-1/log"
+    assert used_subresources(server)[-1] == "pool-1/log"
 
 
 @pytest.mark.parametrize(("later", "text"), [(warm(phase="Failed"), "has no Pod"), (warm(uid="u-2"), "recreated")])
@@ -114,7 +117,7 @@ async def test_exec_stops_waiting_for_a_pod_if_the_sandbox_fails_or_is_recreated
 
     with pytest.raises(SandboxNotFound, match=text):
         await sandbox.exec(["true"])
-    assert used(server) == []
+    assert used_subresources(server) == []
 
 
 async def test_logs_error_for_a_missing_pod_says_that_the_sandbox_has_ended(server, client):
@@ -144,7 +147,7 @@ async def test_exec_cancelled_while_waiting_for_a_pod_sends_no_kill_command(serv
 
     with pytest.raises(asyncio.CancelledError):
         await running
-    assert used(server) == []
+    assert used_subresources(server) == []
 
 
 async def test_logs_error_names_the_missing_permission_to_get_pods(server, sandbox):
@@ -160,11 +163,11 @@ async def test_logs_error_names_the_missing_permission_to_get_pods(server, sandb
 async def test_exec_prefixes_commands_with_the_warm_pod_launcher_only_if_that_launcher_started_the_container(
     server, sandbox, program, container, prefix
 ):
-    server.answer(a_pod(program=program)).requests.extend(WITHOUT_SHELL)
+    server.answer(a_pod(program=program))
+    server.requests.extend(WITHOUT_SHELL)
 
     await sandbox.exec(["true"], container=container)
 
-    assert [words[: len(prefix) + 1] for words in commands(server)] == [
-        [*prefix, each] for each in ("/bin/sh", "sh", "true")
-    ]
-    assert used(server) == ["pool-1/exec"] * 3
+    beginnings = [words[: len(prefix) + 1] for words in commands(server)]
+    assert beginnings == [[*prefix, "/bin/sh"], [*prefix, "sh"], [*prefix, "true"]]
+    assert used_subresources(server) == ["pool-1/exec"] * 3

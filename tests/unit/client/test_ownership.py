@@ -19,12 +19,17 @@ from tests.unit.client.test_requests import a_sandbox
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
 PLACED = {"phase": "Running", "podName": "box", "placement": {"attempt": 1}}
-NAME_TAKEN = {"type": "Placed", "status": "False", "reason": "PodNameTaken", "message": "the details"}
-NAME_TAKEN |= {"lastTransitionTime": "2026-01-01T00:00:00Z"}
+NAME_TAKEN = {
+    "type": "Placed",
+    "status": "False",
+    "reason": "PodNameTaken",
+    "message": "the details",
+    "lastTransitionTime": "2026-01-01T00:00:00Z",
+}
 
 
 class Node(LocalNode):
-    """Also serves logs, attach and ports, and records the requests that reach another Pod than the first."""
+    """Also serves logs, attach and ports, and records the requests that reach any Pod but the first."""
 
     def __init__(self, folder, *, may_get_pods):
         super().__init__(["sh"], folder)
@@ -58,11 +63,13 @@ class Node(LocalNode):
         self._replace_pod([{"uid": "u-1"}])
 
     def _replace_pod(self, owners):
-        self.pod = self.pod | {"metadata": self.pod["metadata"] | {"uid": "p-2", "ownerReferences": owners}}
+        metadata = self.pod["metadata"] | {"uid": "p-2", "ownerReferences": owners}
+        self.pod = self.pod | {"metadata": metadata}
         self.is_foreign = True
 
     async def handle(self, request):
-        subresource = request.path.partition("/pods/")[2].partition("/")[2]
+        _, _, below_pods = request.path.partition("/pods/")
+        _, _, subresource = below_pods.partition("/")
         if not subresource:
             self.reads.append(request.path.split("/")[-2])
             if "/pods/" in request.path and not self.may_get_pods:
@@ -72,7 +79,8 @@ class Node(LocalNode):
             return web.json_response(status(400, "BadRequest", "Upgrade request required"), status=400)
         on_arrival = self.on_arrival
         self.on_arrival = None
-        if on_arrival and (response := on_arrival()) is not None:
+        response = on_arrival() if on_arrival else None
+        if response is not None:
             return response
         return await self._serve(request, subresource)
 
@@ -85,7 +93,8 @@ class Node(LocalNode):
             return web.Response(body=TWO if self.is_foreign else ONE)
         socket = web.WebSocketResponse(protocols=[self.protocol])
         await socket.prepare(request)
-        for message in [b"\x01hello"] if subresource == "attach" else [b"\x00\x50\x00", b"\x00hello"]:
+        messages = [b"\x01hello"] if subresource == "attach" else [b"\x00\x50\x00", b"\x00hello"]
+        for message in messages:
             await socket.send_bytes(message)
         await socket.close()
         return socket
@@ -148,7 +157,7 @@ CHANGES = [Node.recreate, Node.lose_name, Node.delete, Node.expire]
 
 
 @pytest.mark.parametrize("call", CALLS)
-async def test_call_reaches_the_own_pod(sandbox, call):
+async def test_call_reaches_the_pod_that_the_sandbox_owns(sandbox, call):
     assert await call(sandbox)
 
 
@@ -163,7 +172,7 @@ async def test_call_is_not_sent_if_another_pod_has_the_name(node, sandbox, call,
 
 
 @pytest.mark.parametrize("call", CALLS)
-async def test_call_passes_no_data_if_the_pod_is_replaced_while_the_request_travels(node, sandbox, call, tmp_path):
+async def test_call_passes_no_data_if_the_pod_is_replaced_while_the_request_is_in_flight(node, sandbox, call, tmp_path):
     node.on_arrival = node.recreate
 
     with pytest.raises(SandboxNotFound, match="recreated"):
@@ -171,7 +180,7 @@ async def test_call_passes_no_data_if_the_pod_is_replaced_while_the_request_trav
     assert not (tmp_path / "trace").exists()
 
 
-async def test_command_runs_once_if_the_sandbox_gets_a_new_pod_while_the_request_travels(node, sandbox, tmp_path):
+async def test_command_runs_once_if_the_sandbox_gets_a_new_pod_while_the_request_is_in_flight(node, sandbox, tmp_path):
     node.on_arrival = node.recover
 
     await sandbox.exec(["sh", "-c", "echo once >>trace"], check=True)
@@ -189,7 +198,11 @@ async def test_exec_error_says_why_a_pending_sandbox_has_no_pod(node, sandbox):
 
 
 async def test_request_that_a_busy_server_refused_is_not_repeated_to_another_pod(node, sandbox):
-    node.on_arrival = lambda: node.recreate() or web.json_response(status(429, "TooManyRequests"), status=429)
+    def recreate_and_refuse():
+        node.recreate()
+        return web.json_response(status(429, "TooManyRequests"), status=429)
+
+    node.on_arrival = recreate_and_refuse
 
     with pytest.raises(SandboxNotFound):
         await open_terminal(sandbox)
@@ -201,10 +214,13 @@ async def test_later_connection_to_a_forwarded_port_does_not_reach_another_pod(n
     address = await sandbox.port(80)
     assert await connect(address) == b"hello"
 
-    node.on_arrival = node.recreate if is_in_flight else node.recreate()
+    if is_in_flight:
+        node.on_arrival = node.recreate
+    else:
+        node.recreate()
 
     assert await connect(address) == b""
-    assert len(node.strays) == is_in_flight
+    assert len(node.strays) == (1 if is_in_flight else 0)
 
 
 @pytest.mark.parametrize("change", [*CHANGES, Node.recover])
@@ -227,14 +243,19 @@ async def test_killed_command_raises_sandbox_ended_although_another_pod_runs_und
 
 
 async def test_followed_log_is_not_resumed_in_a_pod_that_took_the_name_during_the_pause(node, sandbox, monkeypatch):
-    monkeypatch.setattr(following, "client_pause", lambda *_: node.recreate() or 0)
+    def recreate_during_pause(*_):
+        node.recreate()
+        return 0
+
+    monkeypatch.setattr(following, "client_pause", recreate_during_pause)
     lines = []
 
     with suppress(SandboxError):
         async for line in sandbox.logs(follow=True, timestamps=True):
             lines.append(line)  # noqa: PERF401 - A comprehension would lose the lines before an error.
 
-    assert (lines, node.strays) == ([ONE.decode().rstrip()], [])
+    assert lines == [ONE.decode().rstrip()]
+    assert node.strays == []
 
 
 @pytest.mark.parametrize("node", [False], indirect=True)
@@ -263,4 +284,5 @@ async def test_command_costs_one_read_and_one_more_if_it_opens_a_shell(node, san
 
     await asyncio.gather(run(sandbox), run(sandbox))
 
-    assert node.reads == ["pods" if node.may_get_pods else "sandboxes"] * (2 + len(node.commands))
+    resource = "pods" if node.may_get_pods else "sandboxes"
+    assert node.reads == [resource] * (2 + len(node.commands))

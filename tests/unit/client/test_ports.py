@@ -13,6 +13,7 @@ from tests.scripted_server import document, scripted_server, status
 from tests.unit.client.test_requests import a_sandbox
 
 REFUSED = b"\x01dial tcp4 127.0.0.1:80: connect: connection refused"
+DATA_MESSAGE = b"\x00" + bytes(2**15)
 FORBIDDEN = document(status(403, "Forbidden"), status=403)
 RUNNING = document(a_sandbox() | {"status": {"phase": "Running", "podName": "box"}})
 
@@ -55,7 +56,8 @@ def connecting(connection):
 async def connected(*responses):
     """Yield the reader of a connection to a forwarded port. The first response is for reading the runtime class."""
     async with a_running_sandbox(*responses) as sandbox:
-        reader, writer = await asyncio.open_connection(*await sandbox.port(80))
+        address = await sandbox.port(80)
+        reader, writer = await asyncio.open_connection(address.host, address.port)
         with closing(writer):
             yield reader
 
@@ -100,9 +102,10 @@ async def test_port_forward_delivers_the_whole_response_to_a_slow_reader_even_if
     monkeypatch, caplog
 ):
     monkeypatch.setattr(websocket, "PING_SECONDS", 0.5)
+    messages = [DATA_MESSAGE] * 384
     received = 0
 
-    async with forwarded(node(*[bytes(1 + 2**15)] * 384)) as reader:
+    async with forwarded(node(*messages)) as reader:
         while piece := await reader.read(2**16):
             received += len(piece)
             await asyncio.sleep(0.015)
@@ -114,9 +117,10 @@ async def test_port_forward_delivers_the_whole_response_to_a_slow_reader_even_if
 @pytest.mark.slow
 async def test_port_forward_delivers_all_of_a_large_response_to_a_reader_that_pauses(monkeypatch, caplog):
     monkeypatch.setattr(websocket, "PING_SECONDS", 0.1)
+    messages = [DATA_MESSAGE] * 2048
     received = 0
 
-    async with forwarded(node(*[bytes(1 + 2**15)] * 2048)) as reader:
+    async with forwarded(node(*messages)) as reader:
         with suppress(asyncio.IncompleteReadError):
             while True:
                 received += len(await reader.readexactly(2**21))

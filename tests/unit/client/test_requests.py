@@ -18,12 +18,15 @@ SMALL: Any = {"image": "busybox", "cpu": 1, "memory": "1Gi"}
 
 def a_sandbox(version: int = 1, phase: str = "", *, ready: bool = False, **metadata: Any) -> dict[str, Any]:
     ids = {"name": "box", "namespace": "default", "uid": "u-1", "resourceVersion": str(version)}
+    true_conditions = ("Placed", "Ready") if ready else ()
     conditions = [
         {"type": kind, "status": "True", "reason": kind, "lastTransitionTime": "2030-01-01T00:00:00Z"}
-        for kind in (("Placed", "Ready") if ready else ())
+        for kind in true_conditions
     ]
-    found = {"conditions": conditions} | ({"phase": phase} if phase else {})
-    return {"metadata": ids | metadata, "spec": {"image": "busybox"}, "status": found}
+    sandbox_status: dict[str, Any] = {"conditions": conditions}
+    if phase:
+        sandbox_status["phase"] = phase
+    return {"metadata": ids | metadata, "spec": {"image": "busybox"}, "status": sandbox_status}
 
 
 def a_page(version: int, *items: dict[str, Any]) -> dict[str, Any]:
@@ -102,9 +105,8 @@ async def test_client_create_stops_retrying_at_the_request_timeout_and_says_that
         server.answer(status(503, "ServiceUnavailable"), status=503)
 
     async with AsyncClient(access=server.access, request_timeout=0.5) as client:
-        with pytest.raises(
-            (ApiError, Unreachable), match=r"503|Timeout"
-        ) as raised:  # On a slow machine the request may time out before the 503 arrives.
+        # On a slow machine the request may time out before the 503 arrives.
+        with pytest.raises((ApiError, Unreachable), match=r"503|Timeout") as raised:
             await client.create(name="box", **SMALL)
 
     assert raised.value.__notes__ == ["Whether Sandbox default/box was created is unknown."]
@@ -209,7 +211,7 @@ async def test_client_request_timeout_does_not_include_time_spent_waiting_for_ot
         await asyncio.sleep(0.25)
         return await document(a_sandbox())(request)
 
-    monkeypatch.setattr("sandberth.client.requests._AT_ONCE", 1)
+    monkeypatch.setattr("sandberth.client.requests._MAX_CONCURRENT_REQUESTS", 1)
     server.requests.extend([late] * 24)
 
     async with AsyncClient(access=server.access, request_timeout=5) as client:
@@ -238,13 +240,13 @@ async def test_client_renews_its_token_only_once_for_concurrent_401_responses(
         def takes_long(self) -> bool:
             return False
 
-    async def only_the_second(request: web.Request) -> web.StreamResponse:
+    async def accept_only_second_token(request: web.Request) -> web.StreamResponse:
         if request.headers["Authorization"] != "Bearer token-2":
             return await document(status(401, "Unauthorized"), status=401)(request)
         return await document(a_sandbox())(request)
 
     login = Login()
-    server.requests.extend([only_the_second] * 10)
+    server.requests.extend([accept_only_second_token] * 10)
     async with AsyncClient(access=ClusterAccess(server.url, tokens=login), request_timeout=60) as client:
         await asyncio.gather(*(client.get("box") for _ in range(5)))
         assert login.runs == 2
@@ -286,9 +288,8 @@ async def test_client_wait_rereads_the_sandbox_if_its_watch_expires(
     gone = line("ERROR", status(410, "Expired"))
     server.watch(line("MODIFIED", a_sandbox(10, "Starting")), gone)  # The watch expires, so the client lists again.
     server.answer(a_page(20)).answer(a_sandbox(18, "Running"))
-    server.watch(
-        line("BOOKMARK", {"metadata": {"resourceVersion": "30"}})
-    )  # The bookmark makes the next watch resume at resource version 30.
+    # The bookmark makes the next watch resume at resource version 30.
+    server.watch(line("BOOKMARK", {"metadata": {"resourceVersion": "30"}}))
     server.watch(line("MODIFIED", a_sandbox(31, "Running", ready=True)))
     sandbox = await client.get("box")
 
@@ -365,7 +366,7 @@ async def test_concurrent_client_waits_share_one_watch_that_stops_when_the_last_
         wait.cancel()
     await asyncio.gather(*waits, return_exceptions=True)
 
-    assert client._follower._task is None
+    assert client._shared_watch._task is None
 
 
 async def test_client_wait_raises_a_forbidden_error_if_it_may_not_watch_sandboxes(
