@@ -16,9 +16,11 @@ from sandberth.kube.names import PlacedReason
 from sandberth.kube.resources.sandbox import SandboxSpec
 
 _MAX_EXCLUSION_SECONDS = 300.0
-_FIRST_BLIND_RETRY_SECONDS = 15.0
-_FAILED_START_SECONDS = 60.0
-_LOSSES_FORGOTTEN_SECONDS = 600.0
+_FIRST_EXPIRY_SECONDS = (
+    15.0  # The first exclusion after a kubelet's rejection lasts this long if the node is unchanged.
+)
+_FAILED_START_EXCLUSION_SECONDS = 60.0
+_FORGET_LOSSES_AFTER_SECONDS = 600.0
 _NODES_BEFORE_BACKOFF = 10
 
 
@@ -41,7 +43,8 @@ class Backoff:
 
     def seconds_left(self, now_s: float, spec: SandboxSpec) -> float:
         """Return the time until the next attempt may start. It is not positive if that is now."""
-        return max(self._retry_at_s if self.is_rejected(now_s, spec) else 0.0, self._replace_at_s) - now_s
+        retry_at_s = self._retry_at_s if self.is_rejected(now_s, spec) else 0.0
+        return max(retry_at_s, self._replace_at_s) - now_s
 
     def pause_until(self, retry_at_s: float, reason: PlacedReason, fingerprint: int) -> None:
         """Allow no attempt before `retry_at_s`, unless the Sandbox's spec changes."""
@@ -64,7 +67,9 @@ class Backoff:
         """Count a lost Pod once. The first is replaced at once, and further ones after growing pauses."""
         if attempt <= self._lost_attempt:
             return
-        self._losses = self._losses + 1 if now_s - self._lost_at_s < _LOSSES_FORGOTTEN_SECONDS else 1
+        if now_s - self._lost_at_s >= _FORGET_LOSSES_AFTER_SECONDS:
+            self._losses = 0
+        self._losses += 1
         self._lost_attempt = attempt
         self._lost_at_s = now_s
         if self._losses > 1:
@@ -79,7 +84,8 @@ class Backoff:
 
     def end(self) -> None:
         """Allow the next attempt at once."""
-        self._retry_at_s = self._replace_at_s = 0.0
+        self._retry_at_s = 0.0
+        self._replace_at_s = 0.0
 
 
 @dataclass(slots=True)
@@ -96,9 +102,13 @@ class _Exclusion:
     fingerprint: int | None = None
 
     def is_over(self, now_s: float, changes: int, fingerprint: int) -> bool:
-        if self.fingerprint not in {None, fingerprint} or now_s >= self.expires_s:
+        has_spec_changed = self.fingerprint is not None and self.fingerprint != fingerprint
+        if has_spec_changed or now_s >= self.expires_s:
             return True
         return now_s >= self.until_s and changes != self.changes
+
+    def next_end_s(self, now_s: float) -> float:
+        return self.until_s if now_s < self.until_s else self.expires_s
 
 
 @dataclass(slots=True)
@@ -115,7 +125,8 @@ class ExcludedNodes:
     _kubelet_rejections: int = 0
     _failed_bindings: int = 0
     _has_lacked_address: bool = False
-    _architectures: tuple[tuple[str, int], ...] = ()  # Those that its image lacks, each with the spec's fingerprint.
+    # The architectures that the Sandbox's image lacks, each with the fingerprint of the spec that named the image.
+    _missing_architectures: tuple[tuple[str, int], ...] = ()
 
     @property
     def has_unbindable(self) -> bool:
@@ -127,16 +138,17 @@ class ExcludedNodes:
         if self._counted_pod == pod_uid:
             return
         self._counted_pod = pod_uid
-        self.failed_starts += pod_failed
-        if node is not None:
-            self._kubelet_rejections += 1
-            count = self._kubelet_rejections
-            longest = _MAX_EXCLUSION_SECONDS
-            pause = pause_seconds(count, rng, longest=longest)
-            # Let the Sandbox retry this node eventually even if the Node object never changes, because a kubelet that
-            # rejected a Pod can recover without such a change.
-            blind_pause = pause_seconds(count, rng, first=_FIRST_BLIND_RETRY_SECONDS, longest=longest)
-            self._by_uid[node.facts.uid] = _Exclusion(now_s + pause, now_s + blind_pause, node.changes)
+        if pod_failed:
+            self.failed_starts += 1
+        if node is None:
+            return
+        self._kubelet_rejections += 1
+        count = self._kubelet_rejections
+        pause = pause_seconds(count, rng, longest=_MAX_EXCLUSION_SECONDS)
+        # Let the Sandbox retry this node eventually even if the Node object never changes, because a kubelet that
+        # rejected a Pod can recover without such a change.
+        expiry = pause_seconds(count, rng, first=_FIRST_EXPIRY_SECONDS, longest=_MAX_EXCLUSION_SECONDS)
+        self._by_uid[node.facts.uid] = _Exclusion(until_s=now_s + pause, expires_s=now_s + expiry, changes=node.changes)
 
     def count_failed_start(self, pod_uid: str, node: Node | None, now_s: float, *, lacks_address: bool) -> None:
         """Exclude the node that could not start a Pod, and renew the exclusion of the earlier ones."""
@@ -149,18 +161,22 @@ class ExcludedNodes:
             self.failed_starts += 1
         if node is not None:
             self.failed_nodes += (node.facts.uid,)
-        until_s = now_s + _FAILED_START_SECONDS
-        self._by_uid |= {uid: _Exclusion(until_s, until_s) for uid in self.failed_nodes}
+        until_s = now_s + _FAILED_START_EXCLUSION_SECONDS
+        for uid in self.failed_nodes:
+            self._by_uid[uid] = _Exclusion(until_s=until_s, expires_s=until_s)
 
     def avoid_architecture_of(self, node: Node, spec: SandboxSpec) -> None:
         if architecture := node.facts.labels.get(ARCHITECTURE_LABEL):
-            self._architectures = tuple({*self._architectures, (architecture, spec.fingerprint)})
+            missing = (architecture, spec.fingerprint)
+            if missing not in self._missing_architectures:
+                self._missing_architectures += (missing,)
 
     def of_wrong_architecture(self, nodes: Mapping[str, Node], spec: SandboxSpec) -> list[str]:
-        wrong = {name for name, fingerprint in self._architectures if fingerprint == spec.fingerprint}
-        return (
-            [uid for uid, node in nodes.items() if node.facts.labels.get(ARCHITECTURE_LABEL) in wrong] if wrong else []
-        )
+        """Return the UIDs of the nodes whose architecture the Sandbox's image is known to lack."""
+        missing = {name for name, fingerprint in self._missing_architectures if fingerprint == spec.fingerprint}
+        if not missing:
+            return []
+        return [uid for uid, node in nodes.items() if node.facts.labels.get(ARCHITECTURE_LABEL) in missing]
 
     def count_failed_binding(
         self, pod_uid: str, node: Node | None, now_s: float, rng: Random, *, fingerprint: int, first_pause: float
@@ -170,42 +186,55 @@ class ExcludedNodes:
             return 0.0
         self._counted_pod = pod_uid
         self._failed_bindings += 1
-        batches, tries_since = divmod(self._failed_bindings, _NODES_BEFORE_BACKOFF)
-        longest = _MAX_EXCLUSION_SECONDS
-        self.retry_unbindable_at_s = now_s + pause_seconds(self.rounds + 1, rng, first=first_pause, longest=longest)
-        refused = [uid for uid, each in self._by_uid.items() if each.fingerprint == fingerprint]
+        round_pause = pause_seconds(self.rounds + 1, rng, first=first_pause, longest=_MAX_EXCLUSION_SECONDS)
+        self.retry_unbindable_at_s = now_s + round_pause
+
+        unbindable = [uid for uid, exclusion in self._by_uid.items() if exclusion.fingerprint == fingerprint]
         if node is not None:
-            refused.append(node.facts.uid)
-        self._by_uid |= {uid: _Exclusion(inf, fingerprint=fingerprint) for uid in refused}
-        return 0.0 if tries_since else pause_seconds(batches, rng, longest=longest)
+            unbindable.append(node.facts.uid)
+        for uid in unbindable:
+            self._by_uid[uid] = _Exclusion(until_s=inf, fingerprint=fingerprint)
+
+        # Nodes are tried in batches, with a pause only after the last node of each.
+        if self._failed_bindings % _NODES_BEFORE_BACKOFF != 0:
+            return 0.0
+        batches = self._failed_bindings // _NODES_BEFORE_BACKOFF
+        return pause_seconds(batches, rng, longest=_MAX_EXCLUSION_SECONDS)
 
     def forget_counts(self) -> None:
         """Reset the failure counts, because the Sandbox's Pod is running or it was suspended."""
         self.failed_nodes = ()
-        self._architectures = ()
+        self._missing_architectures = ()
         self._has_lacked_address = False
-        self.failed_starts = self._kubelet_rejections = self._failed_bindings = self.rounds = 0
+        self.failed_starts = 0
+        self._kubelet_rejections = 0
+        self._failed_bindings = 0
+        self.rounds = 0
 
     def refresh(self, nodes: Mapping[str, Node], now_s: float, spec: SandboxSpec) -> frozenset[str]:
         """Stop avoiding the nodes whose exclusion has ended, and return the UIDs of those the Sandbox still avoids."""
-        for uid, each in list(self._by_uid.items()):
+        for uid, exclusion in list(self._by_uid.items()):
             node = nodes.get(uid)
-            if node is not None and each.changes is None:
-                each.changes = node.changes
-            if node is None or each.is_over(now_s, node.changes, spec.fingerprint):
+            if node is None:
+                del self._by_uid[uid]
+                continue
+            if exclusion.changes is None:
+                exclusion.changes = node.changes
+            if exclusion.is_over(now_s, node.changes, spec.fingerprint):
                 del self._by_uid[uid]
         return frozenset(self._by_uid).union(self.of_wrong_architecture(nodes, spec))
 
     def next_end_s(self, now_s: float) -> float:
         """Return the next time at which the Sandbox may be allowed on an excluded node again, or infinity."""
-        ends = (each.until_s if now_s < each.until_s else each.expires_s for each in self._by_uid.values())
-        return min(ends, default=inf)
+        return min((exclusion.next_end_s(now_s) for exclusion in self._by_uid.values()), default=inf)
 
     def limit_unbindable(self) -> bool:
         """Set `retry_unbindable_at_s` as the expiry of node exclusions that have none. Return whether any changed."""
-        unlimited = [each for each in self._by_uid.values() if each.expires_s == inf]
-        for each in unlimited:
-            each.until_s = each.expires_s = self.retry_unbindable_at_s
-        if unlimited:
-            self.rounds += 1
-        return bool(unlimited)
+        unlimited = [exclusion for exclusion in self._by_uid.values() if exclusion.expires_s == inf]
+        if not unlimited:
+            return False
+        for exclusion in unlimited:
+            exclusion.until_s = self.retry_unbindable_at_s
+            exclusion.expires_s = self.retry_unbindable_at_s
+        self.rounds += 1
+        return True

@@ -13,12 +13,14 @@ from dataclasses import dataclass
 from math import inf
 
 SLOW_SECONDS = 1.0
-HANGING_FACTOR = 3  # Including the work that hangs, at most this many times `most` runs at once.
-_SLOWER = 0.8
-_BUSY = 0.5
+HANGING_FACTOR = 3  # Including the work that hangs, at most this many times the maximum limit runs at once.
+# A limit is multiplied by one of these factors when it is lowered.
+_SLOW_FACTOR = 0.8
+_BUSY_FACTOR = 0.5
+_WEBHOOK_FAILURE_FACTOR = 0.0  # The limit drops straight to its minimum.
 # A limit is lowered at most once per this interval, so simultaneous slow responses count as one.
-_ONE_STEP_SECONDS = 0.25
-_FORGOTTEN_SECONDS = 120.0
+_MIN_LOWERING_INTERVAL_SECONDS = 0.25
+_FORGET_AFTER_SECONDS = 120.0
 
 
 @dataclass(slots=True)
@@ -27,67 +29,79 @@ class _Limit:
     lowered_s: float = -inf
     webhook_failure: str = ""
 
-    def lower(self, factor: float, least: int, now_s: float) -> None:
-        if now_s - self.lowered_s >= _ONE_STEP_SECONDS:
-            self.value = max(float(least), self.value * factor)
+    def lower(self, factor: float, minimum: int, now_s: float) -> None:
+        if now_s - self.lowered_s >= _MIN_LOWERING_INTERVAL_SECONDS:
+            self.value = max(float(minimum), self.value * factor)
             self.lowered_s = now_s
 
-    def increase(self, most: int) -> None:
-        self.value = min(float(most), self.value + 1 / self.value)
+    def increase(self, maximum: int) -> None:
+        self.value = min(float(maximum), self.value + 1 / self.value)
+
+    def was_lowered_recently(self, now_s: float) -> bool:
+        return now_s - self.lowered_s < _FORGET_AFTER_SECONDS
 
 
 @dataclass(slots=True)
 class _Running:
     count: int
-    progress_s: float  # When the tenant last finished something, or else began.
+    progress_s: float  # When the tenant last finished a piece of work, or else when it began its first.
 
 
 class Limiter:
-    """Admits between `least` and `most` pieces of work at once. Only `adjust` lowers the limit."""
+    """Admits between `min_limit` and `max_limit` pieces of work at once. Only `adjust` lowers the limit."""
 
-    def __init__(self, most: int, *, least: int = 2, clock: Callable[[], float] = time.monotonic) -> None:
-        self.most = most
-        self._least = min(least, most)
+    def __init__(self, max_limit: int, *, min_limit: int = 2, clock: Callable[[], float] = time.monotonic) -> None:
+        self.most = max_limit
+        self._min_limit = min(min_limit, max_limit)
         self.in_flight = 0
         self._clock = clock
-        self._shared = _Limit(float(most))
-        self._lowered: dict[str, _Limit] = {}  # Only tenants whose own limit is below `most` have an entry.
+        self._shared = _Limit(float(max_limit))
+        self._lowered: dict[str, _Limit] = {}  # Only tenants whose own limit is below the maximum have an entry.
         self._running: dict[str, _Running] = {}
 
     @property
     def limit(self) -> float:
         """The lowest limit in force, whether it is shared or a working tenant's own."""
-        return min([self._shared.value, *map(self._limit_of, self._running)])
+        tenant_limits = [self._limit_of(tenant) for tenant in self._running]
+        return min([self._shared.value, *tenant_limits])
 
     def has_room(self) -> bool:
-        if self.in_flight < int(self._shared.value):
+        shared_limit = int(self._shared.value)
+        if self.in_flight < shared_limit:
             return True
         hanging = sum(running.count for running in self._running.values() if self._hangs(running))
-        return self.in_flight - hanging < int(self._shared.value) and self.in_flight < HANGING_FACTOR * self.most
+        progressing = self.in_flight - hanging
+        return progressing < shared_limit and self.in_flight < HANGING_FACTOR * self.most
 
     def admits(self, tenant: str) -> bool:
         """Return whether a tenant is below its own limit."""
-        return tenant not in self._running or self._running[tenant].count < int(self._limit_of(tenant))
+        running = self._running.get(tenant)
+        return running is None or running.count < int(self._limit_of(tenant))
 
     def webhook_failure(self, tenant: str) -> str:
         """Return the error of a webhook that has failed the tenant's last request, or "" if there is no recent one."""
         own = self._lowered.get(tenant)
-        return own.webhook_failure if own is not None and self._clock() - own.lowered_s < _FORGOTTEN_SECONDS else ""
+        if own is None or not own.was_lowered_recently(self._clock()):
+            return ""
+        return own.webhook_failure
 
     def is_blocked(self, tenant: str) -> bool:
         """Return whether a tenant's new work would fail, or wait behind work that hangs."""
-        return bool(self.webhook_failure(tenant)) or (not self.admits(tenant) and self._hangs(self._running[tenant]))
+        if self.webhook_failure(tenant):
+            return True
+        return not self.admits(tenant) and self._hangs(self._running[tenant])
 
     def begin(self, tenant: str) -> None:
         """Take a slot."""
         self.in_flight += 1
-        self._running.setdefault(tenant, _Running(0, self._clock())).count += 1
+        running = self._running.setdefault(tenant, _Running(count=0, progress_s=self._clock()))
+        running.count += 1
 
     def end(self, tenant: str) -> None:
         """Free a slot."""
         self.in_flight -= 1
         running = self._running[tenant]
-        running.count = running.count - 1
+        running.count -= 1
         running.progress_s = self._clock()
         if not running.count:
             del self._running[tenant]
@@ -95,23 +109,37 @@ class Limiter:
     def adjust(self, tenant: str, seconds: float, *, busy: bool = False, webhook_failure: str = "") -> None:
         """Adjust the limits to a request's duration. `busy` means overload or no response."""
         now_s = self._clock()
-        own = self._lowered.get(tenant)
         if not busy and not webhook_failure and seconds <= SLOW_SECONDS:
-            self._shared.increase(self.most)
-            if own is not None:
-                own.increase(self.most)
-                own.webhook_failure = ""
-                if own.value == self.most:
-                    del self._lowered[tenant]
+            self._increase_limits(tenant)
             return
-        if own is None:
-            recent = {name: each for name, each in self._lowered.items() if now_s - each.lowered_s < _FORGOTTEN_SECONDS}
-            own = _Limit(float(self.most))
-            self._lowered = recent | {tenant: own}
+
+        if webhook_failure:
+            factor = _WEBHOOK_FAILURE_FACTOR
+        elif busy:
+            factor = _BUSY_FACTOR
+        else:
+            factor = _SLOW_FACTOR
+        if tenant not in self._lowered:
+            self._forget_old_limits(now_s)
+            self._lowered[tenant] = _Limit(float(self.most))
+        own = self._lowered[tenant]
         own.webhook_failure = webhook_failure
-        own.lower(0.0 if webhook_failure else _BUSY if busy else _SLOWER, self._least, now_s)
+        own.lower(factor, self._min_limit, now_s)
         if busy:
-            self._shared.lower(_BUSY, self._least, now_s)
+            self._shared.lower(_BUSY_FACTOR, self._min_limit, now_s)
+
+    def _increase_limits(self, tenant: str) -> None:
+        self._shared.increase(self.most)
+        own = self._lowered.get(tenant)
+        if own is None:
+            return
+        own.increase(self.most)
+        own.webhook_failure = ""
+        if own.value == self.most:
+            del self._lowered[tenant]
+
+    def _forget_old_limits(self, now_s: float) -> None:
+        self._lowered = {tenant: limit for tenant, limit in self._lowered.items() if limit.was_lowered_recently(now_s)}
 
     def _limit_of(self, tenant: str) -> float:
         return self._lowered[tenant].value if tenant in self._lowered else self.most

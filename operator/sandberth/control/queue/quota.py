@@ -1,6 +1,6 @@
 """Queues the Sandboxes that exceed their namespace's quota, by priority and then by age.
 
-Only the API server knows whether a Pod fits a quota. So Sandboxes that ask for the same form a group, and only its
+Only the API server knows whether a Pod fits a quota. So Sandboxes with the same demand form a group, and only its
 first one tries. When quota may have been freed, all groups become due and try one after the other. A Sandbox must not
 overtake a group that is due, but may overtake one that has just been rejected, because it may be smaller.
 """
@@ -17,13 +17,13 @@ from sandberth.control.queue.unschedulable import Ticket
 # rejected, and one created during it can go uncounted, so that the namespace exceeds its quota.
 _RECOUNT_SECONDS = 0.25
 # A quota can be raised unnoticed, so a rejection is trusted only this long, times the number of groups.
-_TRUSTED_SECONDS = 0.5
-# If the end of a Pod has not helped a group, it holds nobody up for this long. It may wait for another resource.
-_IN_VAIN_SECONDS = 1.0
+_TRUSTED_SECONDS_PER_GROUP = 0.5
+# A group that is still rejected after a Pod's end may be overtaken for this long, because it may lack another resource.
+_OVERTAKABLE_SECONDS = 1.0
 
 
 class QuotaDemand(NamedTuple):
-    """Is equal for Pods that every quota treats alike."""
+    """What a Pod needs from quotas. It is equal for Pods that every quota treats alike."""
 
     priority_class: str
     digest: int
@@ -36,8 +36,11 @@ class _Group:
     tickets: list[Ticket] = field(default_factory=list)
     rejected_s: float = -inf
     is_due: bool = True
-    recounted_s: float | None = None  # When the quota will reflect a Pod's end that no group has profited from yet.
-    in_vain_until_s: float = -inf
+    recount_at_s: float | None = None  # When the quota will reflect a Pod's end that no group has benefited from yet.
+    overtakable_until_s: float = -inf
+
+    def blocks_later_groups(self, now_s: float) -> bool:
+        return self.overtakable_until_s <= now_s
 
 
 class QuotaQueues:
@@ -50,7 +53,7 @@ class QuotaQueues:
         self._priority_of = priority_of
         self._now_s = now_s
         self._groups: dict[str, dict[QuotaDemand, _Group]] = {}
-        self._members: dict[str, tuple[Ticket, _Group]] = {}
+        self._members: dict[str, tuple[Ticket, _Group]] = {}  # By the Sandbox's UID.
 
     def __len__(self) -> int:
         return len(self._members)
@@ -64,39 +67,51 @@ class QuotaQueues:
         return ((ticket.uid, group.message) for group in groups for ticket in group.tickets)
 
     def rejection_ahead(self, ticket: Ticket, demand: QuotaDemand) -> str | None:
-        """Return the last rejection of those that must try before this Sandbox, or None if it may try."""
-        first, _ = self._look_ahead(ticket, demand)
-        return None if first is None else first.message
+        """Return the last rejection of the group that must try before this Sandbox, or None if it may try."""
+        blocker, _ = self._look_ahead(ticket, demand)
+        return None if blocker is None else blocker.message
 
     def hold_back(self, ticket: Ticket, demand: QuotaDemand) -> None:
-        """Queue a Sandbox behind those that must try first, and let them."""
-        first, outdated = self._look_ahead(ticket, demand)
-        if first is None:
+        """Queue a Sandbox behind the groups that must try first, and retry those."""
+        blocker, outdated = self._look_ahead(ticket, demand)
+        if blocker is None:
             return
         for group in outdated:
             group.is_due = True
-        self.join(ticket, demand, first.message).is_due |= first.demand != demand
+        own_group = self.join(ticket, demand, blocker.message)
+        if blocker.demand != demand:
+            own_group.is_due = True  # The blocker's rejection says nothing about this demand.
         self._retry_next(ticket.namespace)
 
     def _look_ahead(self, ticket: Ticket, demand: QuotaDemand) -> tuple[_Group | None, list[_Group]]:
         """Return the group that a Sandbox must wait for, and those ahead whose rejection is too old to trust."""
         groups = self._in_order(ticket.namespace)
         now_s = self._now_s()
-        position = -self._priority_of(demand.priority_class), ticket
-        ahead = [group for group in groups if self._position(group) < position]
-        own = next((group for group in ahead if group.demand == demand), None)
+        position = self._position(ticket, demand)
+        ahead = [group for group in groups if self._group_position(group) < position]
+        own_group = next((group for group in ahead if group.demand == demand), None)
+
         outdated = []
-        if (own is not None or ticket.uid in self._members) and not any(group.is_due for group in groups):
-            outdated = [group for group in ahead if now_s - group.rejected_s > _TRUSTED_SECONDS * len(groups)]
+        is_waiting = own_group is not None or ticket.uid in self._members
+        if is_waiting and not any(group.is_due for group in groups):
+            trusted_seconds = _TRUSTED_SECONDS_PER_GROUP * len(groups)
+            outdated = [group for group in ahead if now_s - group.rejected_s > trusted_seconds]
+
+        if own_group is not None:
+            return own_group, outdated
         due = outdated or [group for group in ahead if group.is_due]
-        return own or next((group for group in due if group.in_vain_until_s <= now_s), None), outdated
+        blocker = next((group for group in due if group.blocks_later_groups(now_s)), None)
+        return blocker, outdated
 
     def join(self, ticket: Ticket, demand: QuotaDemand, message: str) -> _Group:
-        """Give a Sandbox its place, without a try."""
-        if ticket.uid in self._members and self._members[ticket.uid][1].demand == demand:
-            return self._members[ticket.uid][1]
-        self.remove(ticket.uid)
-        group = self._groups.setdefault(ticket.namespace, {}).setdefault(demand, _Group(demand, message))
+        """Give a Sandbox its place in the group for its demand, without retrying it. Return that group."""
+        if ticket.uid in self._members:
+            _, current_group = self._members[ticket.uid]
+            if current_group.demand == demand:
+                return current_group
+            self.remove(ticket.uid)
+        groups = self._groups.setdefault(ticket.namespace, {})
+        group = groups.setdefault(demand, _Group(demand, message))
         insort(group.tickets, ticket)
         self._members[ticket.uid] = ticket, group
         return group
@@ -107,17 +122,18 @@ class QuotaQueues:
         now_s = self._now_s()
         group.message = message
         group.rejected_s = now_s
-        if group.recounted_s is not None and group.recounted_s <= now_s:
-            group.recounted_s = None
-            group.in_vain_until_s = now_s + _IN_VAIN_SECONDS
-        group.is_due = group.recounted_s is not None
+        if group.recount_at_s is not None and group.recount_at_s <= now_s:
+            group.recount_at_s = None
+            group.overtakable_until_s = now_s + _OVERTAKABLE_SECONDS
+        group.is_due = group.recount_at_s is not None
         self._retry_next(ticket.namespace)
 
     def retry_after_recount(self, namespace: str) -> None:
         """Let a namespace's groups try again after a Pod has ended, once Kubernetes had time to recount the quota."""
         for group in self._groups.get(namespace, {}).values():
             group.is_due = True
-            group.recounted_s = group.recounted_s or self._now_s() + _RECOUNT_SECONDS
+            if not group.recount_at_s:
+                group.recount_at_s = self._now_s() + _RECOUNT_SECONDS
         self._retry_next(namespace)
 
     def remove(self, uid: str) -> None:
@@ -126,29 +142,37 @@ class QuotaQueues:
             return
         ticket, group = self._members.pop(uid)
         index = bisect_left(group.tickets, ticket)
-        groups = self._groups[ticket.namespace]
         del group.tickets[index]
+        groups = self._groups[ticket.namespace]
         if not group.tickets:
             del groups[group.demand]
         if not groups:
             del self._groups[ticket.namespace]
         elif index == 0:
             group.is_due = True
-            group.in_vain_until_s = -inf
+            group.overtakable_until_s = -inf
             for each in groups.values():
-                each.recounted_s = None
+                each.recount_at_s = None
             self._retry_next(ticket.namespace)
 
-    def _position(self, group: _Group) -> tuple[int, Ticket]:
-        return -self._priority_of(group.demand.priority_class), group.tickets[0]
+    def _position(self, ticket: Ticket, demand: QuotaDemand) -> tuple[int, Ticket]:
+        """Return a Sandbox's sort key: the highest priority comes first, and then the oldest."""
+        return -self._priority_of(demand.priority_class), ticket
+
+    def _group_position(self, group: _Group) -> tuple[int, Ticket]:
+        return self._position(group.tickets[0], group.demand)
 
     def _in_order(self, namespace: str) -> list[_Group]:
-        return sorted(self._groups.get(namespace, {}).values(), key=self._position)
+        groups = self._groups.get(namespace, {})
+        return sorted(groups.values(), key=self._group_position)
 
     def _retry_next(self, namespace: str) -> None:
+        """Retry the first Sandbox of each group that is due, up to the first group that may not be overtaken."""
         now_s = self._now_s()
         for group in self._in_order(namespace):
-            if group.is_due:
-                self._retry(group.tickets[0].uid, max(0.0, (group.recounted_s or now_s) - now_s))
-                if group.in_vain_until_s <= now_s:
-                    return
+            if not group.is_due:
+                continue
+            retry_at_s = group.recount_at_s or now_s
+            self._retry(group.tickets[0].uid, max(0.0, retry_at_s - now_s))
+            if group.blocks_later_groups(now_s):
+                return

@@ -11,6 +11,7 @@ import time
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
+from dataclasses import dataclass
 from itertools import count
 from math import inf
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -22,7 +23,7 @@ _WAKE_DELAY_SECONDS = 0.05
 _RECHECK_SECONDS = 5.0
 # Freed capacity triggers at most this many retries of waiting Sandboxes per second, because in a full cluster each
 # retry checks every node. The limit does not apply to the retry that follows a successful placement.
-_TRIES_A_SECOND = 100
+_MAX_RETRIES_PER_SECOND = 100
 
 
 class Ticket(NamedTuple):
@@ -34,11 +35,18 @@ class Ticket(NamedTuple):
     namespace: str
 
 
+@dataclass(slots=True)
+class _Waiter(Generic[G]):
+    ticket: Ticket
+    group: G
+    since_s: float
+
+
 class NodeQueue(Generic[G]):
     """Holds the Sandboxes that wait for a node.
 
-    `enqueue` retries one, by its UID. `precedence` returns what orders them before turns and age do; lowest first.
-    `labels_of` returns labels that a node must have for a group.
+    `enqueue` retries a Sandbox by its UID. `precedence` returns a sort key that counts before turns and age, lowest
+    first. `labels_of` returns labels that a node must have to suit a group.
     """
 
     def __init__(
@@ -51,20 +59,20 @@ class NodeQueue(Generic[G]):
         self._enqueue = enqueue
         self._precedence = precedence
         self._now_s = now_s
-        self._groups: dict[G, dict[str, list[Ticket]]] = {}  # Each group has a sorted list for each namespace.
         self._labels_of = labels_of
+        self._groups: dict[G, dict[str, list[Ticket]]] = {}  # Each group has a sorted list for each namespace.
         # Each group is filed under the rarest of its labels, or under None, so that other nodes need not look at it.
-        self._by_label: dict[Label | None, set[G]] = {}
-        self._label: dict[G, Label | None] = {}
-        self._members: dict[str, tuple[Ticket, G, float]] = {}  # The last item is when the wait began.
+        self._groups_by_label: dict[Label | None, set[G]] = {}
+        self._label_by_group: dict[G, Label | None] = {}
+        self._members: dict[str, _Waiter[G]] = {}  # By the Sandbox's UID.
         # A namespace goes to the back when it begins to wait, and whenever one of its Sandboxes gets a node.
         self._turns: dict[str, int] = {}
         self._next_turn = count()
-        self._sizes: Counter[str] = Counter()
+        self._namespace_sizes: Counter[str] = Counter()
         # The UIDs of the waiting Sandboxes that were queued for a placement retry that has not finished yet.
         self._woken: set[str] = set()
         self._held_back: set[G] = set()  # The groups that may have room once those ahead of them are placed.
-        self._wake_is_due = False
+        self._is_wake_scheduled = False
         self._next_wake_s = 0.0
         # This timer retries the waiting Sandboxes while kept room or the memory ceiling blocks one.
         self._recheck: asyncio.TimerHandle | None = None
@@ -80,7 +88,9 @@ class NodeQueue(Generic[G]):
 
     def position(self, ticket: Ticket, group: G) -> tuple[Any, ...]:
         """Return the sort key of a Sandbox, whether it waits or has just arrived."""
-        return self._precedence(ticket, group), self._turns.get(ticket.namespace, inf), ticket
+        precedence = self._precedence(ticket, group)
+        turn = self._turns.get(ticket.namespace, inf)
+        return precedence, turn, ticket
 
     def firsts(self) -> list[tuple[Ticket, G]]:
         """Return the first Sandbox of each group, in order."""
@@ -88,39 +98,34 @@ class NodeQueue(Generic[G]):
 
     def firsts_for(self, node_labels: Iterable[Label], uids: Iterable[str]) -> list[tuple[Ticket, G]]:
         """Like `firsts`, but only for the groups that could select a node, and for those of the given Sandboxes."""
-        groups = {self._members[uid][1] for uid in uids if uid in self._members}
-        return self._firsts_of(groups.union(*(self._by_label.get(label, ()) for label in (None, *node_labels))))
+        groups = {self._members[uid].group for uid in uids if uid in self._members}
+        for label in (None, *node_labels):
+            groups.update(self._groups_by_label.get(label, ()))
+        return self._firsts_of(groups)
 
     def _firsts_of(self, groups: Iterable[G]) -> list[tuple[Ticket, G]]:
-        return sorted(((self._first(group), group) for group in groups), key=lambda each: self.position(*each))
+        firsts = [(self._first(group), group) for group in groups]
+        return sorted(firsts, key=lambda first: self.position(*first))
 
     def since_s(self, uid: str) -> float:
         """Return when a Sandbox began to wait, which is now if it does not wait."""
-        return self._members[uid][2] if uid in self._members else self._now_s()
+        waiter = self._members.get(uid)
+        return self._now_s() if waiter is None else waiter.since_s
 
     def must_wait(self, uid: str, group: G) -> bool:
         """Return whether a Sandbox waits behind another with the same requirements, so that trying it is pointless."""
-        if uid not in self._members or self._members[uid][1] != group or uid in self._woken:
+        if not self._is_in_group(uid, group) or uid in self._woken:
             return False
         return self._first(group).uid != uid
 
     def add(self, ticket: Ticket, group: G, *, is_held_back: bool = False) -> None:
         """Queue a Sandbox that has found no node. `is_held_back` means that others ahead of it need the room."""
         uid = ticket.uid
-        namespace = ticket.namespace
-        since_s = self.since_s(ticket.uid)
+        since_s = self.since_s(uid)
         was_woken = uid in self._woken
         self._woken.discard(uid)
-        if uid not in self._members or self._members[uid][1] != group:
-            self._sizes[namespace] += 1  # This comes first, so that a change of groups costs the namespace no turn.
-            self._turns.setdefault(namespace, next(self._next_turn))
-            self.remove(uid)
-            if group not in self._groups:
-                label = min(self._labels_of(group), key=lambda each: len(self._by_label.get(each, ())), default=None)
-                self._label[group] = label
-                self._by_label.setdefault(label, set()).add(group)
-            insort(self._groups.setdefault(group, {}).setdefault(namespace, []), ticket)
-            self._members[uid] = ticket, group, since_s
+        if not self._is_in_group(uid, group):
+            self._join(ticket, group, since_s)
         if is_held_back:
             self._held_back.add(group)
             if was_woken and self._first(group).uid != uid:
@@ -131,30 +136,30 @@ class NodeQueue(Generic[G]):
 
     def remove(self, uid: str) -> None:
         """Remove a Sandbox. If it was being retried or was first in its group, retry the one that is next."""
-        if uid not in self._members:
+        waiter = self._members.get(uid)
+        if waiter is None:
             return
-        ticket, group, _ = self._members[uid]
-        was_first = uid in self._woken or self._first(group) is ticket
-        self._drop(ticket, group)
+        was_first = uid in self._woken or self._first(waiter.group) is waiter.ticket
+        self._drop(waiter.ticket, waiter.group)
         if was_first:
-            self._pass_on(group)
+            self._pass_on(waiter.group)
 
     def remove_placed(self, ticket: Ticket) -> None:
         """End the turn of a namespace whose Sandbox got a node. If that Sandbox had waited, retry the next one."""
         if ticket.namespace in self._turns:
             self._turns[ticket.namespace] = next(self._next_turn)
-        if ticket.uid in self._members:
-            ticket, group, _ = self._members[ticket.uid]
-            self._drop(ticket, group)
-            self._pass_on(group)
+        waiter = self._members.get(ticket.uid)
+        if waiter is not None:
+            self._drop(waiter.ticket, waiter.group)
+            self._pass_on(waiter.group)
 
     def wake_soon(self) -> None:
         """Schedule one retry of the waiting Sandboxes. The delay grows with the number of distinct requirements."""
-        if not self._wake_is_due:
-            self._wake_is_due = True
+        if not self._is_wake_scheduled:
+            self._is_wake_scheduled = True
             loop = asyncio.get_running_loop()
             due_s = max(loop.time() + _WAKE_DELAY_SECONDS, self._next_wake_s)
-            self._next_wake_s = due_s + len(self._groups) / _TRIES_A_SECOND
+            self._next_wake_s = due_s + len(self._groups) / _MAX_RETRIES_PER_SECOND
             loop.call_at(due_s, self.wake)
 
     def recheck_later(self) -> None:
@@ -163,7 +168,7 @@ class NodeQueue(Generic[G]):
             self._recheck = asyncio.get_running_loop().call_later(_RECHECK_SECONDS, self._run_recheck)
 
     def recheck_soon(self) -> None:
-        """Do not wait for `recheck_later`, if it was called."""
+        """If `recheck_later` has scheduled a retry, also retry the waiting Sandboxes soon."""
         if self._recheck is not None:
             self.wake_soon()
 
@@ -173,31 +178,65 @@ class NodeQueue(Generic[G]):
 
     def wake(self) -> None:
         """Retry the first Sandbox of each group."""
-        self._wake_is_due = False
+        self._is_wake_scheduled = False
         for _, group in self.firsts():
             self._try_first(group)
 
+    def _is_in_group(self, uid: str, group: G) -> bool:
+        waiter = self._members.get(uid)
+        return waiter is not None and waiter.group == group
+
     def _first(self, group: G) -> Ticket:
-        return min((line[0] for line in self._groups[group].values()), key=lambda each: self.position(each, group))
+        oldest_per_namespace = (tickets[0] for tickets in self._groups[group].values())
+        return min(oldest_per_namespace, key=lambda ticket: self.position(ticket, group))
+
+    def _join(self, ticket: Ticket, group: G, since_s: float) -> None:
+        """Put a Sandbox into a group, and take it out of its former one."""
+        namespace = ticket.namespace
+        # Count the Sandbox before removing it, so that a change of groups does not cost the namespace its turn.
+        self._namespace_sizes[namespace] += 1
+        self._turns.setdefault(namespace, next(self._next_turn))
+        self.remove(ticket.uid)
+        if group not in self._groups:
+            self._add_group(group)
+        tickets = self._groups[group].setdefault(namespace, [])
+        insort(tickets, ticket)
+        self._members[ticket.uid] = _Waiter(ticket, group, since_s)
 
     def _drop(self, ticket: Ticket, group: G) -> None:
         self._woken.discard(ticket.uid)
         del self._members[ticket.uid]
+
         namespace = ticket.namespace
-        lines = self._groups[group]
-        del lines[namespace][bisect_left(lines[namespace], ticket)]
-        if not lines[namespace]:
-            del lines[namespace]
-        if not lines:
-            del self._groups[group]
-            label = self._label.pop(group)
-            self._by_label[label].remove(group)
-            if not self._by_label[label]:
-                del self._by_label[label]
-            self._held_back.discard(group)
-        self._sizes[namespace] -= 1
-        if not self._sizes[namespace]:
-            del self._sizes[namespace], self._turns[namespace]
+        tickets_by_namespace = self._groups[group]
+        tickets = tickets_by_namespace[namespace]
+        del tickets[bisect_left(tickets, ticket)]
+        if not tickets:
+            del tickets_by_namespace[namespace]
+        if not tickets_by_namespace:
+            self._remove_group(group)
+
+        self._namespace_sizes[namespace] -= 1
+        if not self._namespace_sizes[namespace]:
+            del self._namespace_sizes[namespace]
+            del self._turns[namespace]
+
+    def _add_group(self, group: G) -> None:
+        rarest_label = min(self._labels_of(group), key=self._group_count, default=None)
+        self._label_by_group[group] = rarest_label
+        self._groups_by_label.setdefault(rarest_label, set()).add(group)
+        self._groups[group] = {}
+
+    def _group_count(self, label: Label) -> int:
+        return len(self._groups_by_label.get(label, ()))
+
+    def _remove_group(self, group: G) -> None:
+        del self._groups[group]
+        label = self._label_by_group.pop(group)
+        self._groups_by_label[label].remove(group)
+        if not self._groups_by_label[label]:
+            del self._groups_by_label[label]
+        self._held_back.discard(group)
 
     def _pass_on(self, group: G) -> None:
         """Offer the room that a Sandbox of this group has left to the next in order."""
@@ -208,7 +247,11 @@ class NodeQueue(Generic[G]):
 
     def _try_next(self) -> None:
         if self._held_back:
-            self._try_first(min(self._held_back, key=lambda group: self.position(self._first(group), group)))
+            next_group = min(self._held_back, key=self._group_position)
+            self._try_first(next_group)
+
+    def _group_position(self, group: G) -> tuple[Any, ...]:
+        return self.position(self._first(group), group)
 
     def _try_first(self, group: G) -> None:
         self._held_back.discard(group)

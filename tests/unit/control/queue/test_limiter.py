@@ -44,7 +44,7 @@ def test_busy_server_lowers_the_limit_of_all_tenants(clock):
 
 
 def test_slow_responses_lower_only_their_own_tenants_limit_down_to_the_minimum(clock):
-    limiter = Limiter(64, least=2, clock=clock)
+    limiter = Limiter(64, min_limit=2, clock=clock)
     begin(limiter, "slow", 2)
 
     limiter.adjust("slow", 1.5)

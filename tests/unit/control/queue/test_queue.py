@@ -20,11 +20,11 @@ class Gate:
         self.open = asyncio.Semaphore(0)
         self.done: list[str] = []
         self.running: Counter[str] = Counter()
-        self.most_at_once = 0
+        self.max_runs_of_one_key = 0
 
     async def __call__(self, key: str) -> None:
         self.running[key] += 1
-        self.most_at_once = max(self.most_at_once, *self.running.values())
+        self.max_runs_of_one_key = max(self.max_runs_of_one_key, *self.running.values())
         self.started.put_nowait(key)
         await self.open.acquire()
         self.running[key] -= 1
@@ -96,7 +96,7 @@ async def test_work_queue_reprocesses_a_key_added_during_processing_but_never_co
             pass
 
         assert gate.done == ["a", "a"]
-        assert gate.most_at_once == 1
+        assert gate.max_runs_of_one_key == 1
 
 
 async def test_slow_key_in_the_work_queue_does_not_delay_other_keys() -> None:
@@ -158,7 +158,7 @@ async def test_work_queue_retries_a_failed_key_and_keeps_processing_other_keys(m
         assert await asyncio.wait_for(finished.get(), 30) == "bad"
         await asyncio.sleep(0)
         assert queue.failures == 3
-        assert not queue._failures, "a success forgets the failures"
+        assert not queue._consecutive_failures, "a success forgets the failures"
 
 
 async def test_work_queue_is_idle_only_when_no_key_is_queued_or_being_processed() -> None:
@@ -176,7 +176,7 @@ async def test_closed_work_queue_finishes_running_work_and_starts_no_more() -> N
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate)
     task = asyncio.create_task(queue.run({"": Limiter(3)}))
-    queue.add("under way")
+    queue.add("running")
     await gate.started.get()
 
     queue.close()
@@ -184,12 +184,17 @@ async def test_closed_work_queue_finishes_running_work_and_starts_no_more() -> N
     gate.open.release()
     await asyncio.wait_for(task, 30)
 
-    assert gate.done == ["under way"]
+    assert gate.done == ["running"]
 
 
 async def test_one_tenants_backlog_in_the_work_queue_does_not_delay_other_tenants_or_other_kinds_of_work() -> None:
     gate = Gate()
-    queue: WorkQueue[str] = WorkQueue(gate, lambda key: (key.partition("/")[0], key.split("/")[1]))
+
+    def lane_and_tenant(key: str) -> tuple[str, str]:
+        lane, tenant, _ = key.split("/")
+        return lane, tenant
+
+    queue: WorkQueue[str] = WorkQueue(gate, lane_and_tenant)
     task = asyncio.create_task(queue.run({"create": Limiter(1), "delete": Limiter(1)}))
     for number in range(1000):
         queue.add(f"create/big/{number}")
