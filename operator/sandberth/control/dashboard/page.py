@@ -8,7 +8,7 @@ import msgspec
 
 from sandberth import __version__
 from sandberth.control.cache.cluster import State
-from sandberth.control.dashboard.history import INTERVAL_SECONDS, History, shares_of, spread_of
+from sandberth.control.dashboard.history import INTERVAL_SECONDS, History, Spread, shares_of, spread_of
 from sandberth.control.dashboard.pagedata import Process, Queues, scoring_fields, snapshot
 from sandberth.control.dashboard.pools import pool_rows
 from sandberth.control.dashboard.rows import Rows
@@ -27,37 +27,48 @@ class Page:
         self._queues = queues
         self._rows = Rows()
         self._history = History()
-        self._started = uuid.uuid4().hex
+        self._run_id = uuid.uuid4().hex
         self._started_s = state.now_s()
         self.server = DashboardServer(self.compose, now_s=state.now_s)
 
     async def record_history(self) -> None:
         """Record the load imbalance every five seconds until cancelled, so a newly opened dashboard has a history."""
         while True:
-            self._history.add(spread_of(shares_of(self._state.fleet)).cv)
+            self._history.add(self._spread().cv)
             await asyncio.sleep(INTERVAL_SECONDS)
 
     def compose(self) -> bytes:
         state = self._state
         now_s = state.now_s()
-        process = Process(__version__, self._started, self._role(), self._leader(), int(now_s - self._started_s))
-        return msgspec.json.encode(
-            snapshot(
-                process,
-                queues=self._queues(),
-                rows=self._rows.build(
-                    state.fleet,
-                    overcommit_percent=state.flags.best_of_k_max_overcommit,
-                    now_s=now_s,
-                    pool_uids=state.stores.pools,
-                ),
-                pools=pool_rows(state.stores.pools),
-                spread=spread_of(shares_of(state.fleet)),
-                history=self._history.values(),
-                flags=state.flags,
-                ignored_flags=state.ignored_flags,
-                entries=state.decisions.newest_first(),
-                history_interval_seconds=INTERVAL_SECONDS,
-            )
-            | (scoring_fields(state.fleet, state.flags) if process.role == "scoring" else {})
+        process = Process(
+            version=__version__,
+            started=self._run_id,
+            role=self._role(),
+            leader=self._leader(),
+            up_seconds=int(now_s - self._started_s),
         )
+        queues = self._queues()
+        rows = self._rows.build(
+            state.fleet,
+            overcommit_percent=state.flags.best_of_k_max_overcommit,
+            now_s=now_s,
+            pool_uids=state.stores.pools,
+        )
+        document = snapshot(
+            process,
+            queues=queues,
+            rows=rows,
+            pools=pool_rows(state.stores.pools),
+            spread=self._spread(),
+            history=self._history.values(),
+            flags=state.flags,
+            ignored_flags=state.ignored_flags,
+            entries=state.decisions.newest_first(),
+            history_interval_seconds=INTERVAL_SECONDS,
+        )
+        if process.role == "scoring":
+            document.update(scoring_fields(state.fleet, state.flags))
+        return msgspec.json.encode(document)
+
+    def _spread(self) -> Spread:
+        return spread_of(shares_of(self._state.fleet))

@@ -18,10 +18,10 @@ from sandberth.core.placement.fleet import Fleet
 from sandberth.flags import Flags
 from sandberth.kube.names import FreshReason
 
-_NODES_NAMED = 20
+_MAX_STALE_NAMES = 20
 _SCORING_FLAGS = ("best-of-k-sample-size", "best-of-k-max-overcommit")
-_DEFAULTS = Flags().by_key()
-_MEANINGS = {field.alias or name: field.description or "" for name, field in Flags.model_fields.items()}
+_FLAG_DEFAULTS = Flags().by_key()
+_FLAG_MEANINGS = {(field.alias or name): (field.description or "") for name, field in Flags.model_fields.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ def snapshot(
             "zombies": sum(row.zombies for row in rows),
         },
         "schedulable": dict(Counter(row.schedulable for row in rows)),
-        "stale": {"count": len(stale), "names": stale[:_NODES_NAMED]},
+        "stale": {"count": len(stale), "names": stale[:_MAX_STALE_NAMES]},
         "spread": {
             "cv": _rounded(spread.cv),
             "maxOverMean": _rounded(spread.max_over_mean),
@@ -98,9 +98,10 @@ def snapshot(
 def scoring_fields(fleet: Fleet, flags: Flags) -> dict[str, Any]:
     """Return the dashboard fields specific to `sandberth scores`, which counts all Pods and uses only two flags."""
     accounts = [node.account for node in fleet.nodes.values()]
+    used_flags = {key: value for key, value in flags.by_key().items() if key in _SCORING_FLAGS}
     return {
         "view": AccountingMode.RECONCILED.value,
-        "flags": _flags({key: value for key, value in flags.by_key().items() if key in _SCORING_FLAGS}),
+        "flags": _flags(used_flags),
         "pods": {
             "byNode": {account.node_name: len(account.allocations) for account in accounts},
             "inProgress": sum(account.in_progress for account in accounts),
@@ -110,7 +111,7 @@ def scoring_fields(fleet: Fleet, flags: Flags) -> dict[str, Any]:
 
 def _flags(values: Mapping[str, str]) -> list[dict[str, str]]:
     return [
-        {"key": key, "value": value, "default": _DEFAULTS[key], "meaning": _MEANINGS[key]}
+        {"key": key, "value": value, "default": _FLAG_DEFAULTS[key], "meaning": _FLAG_MEANINGS[key]}
         for key, value in values.items()
     ]
 

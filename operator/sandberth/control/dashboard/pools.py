@@ -29,5 +29,14 @@ def _row(pool: SandboxPool | UnreadablePool) -> PoolRow:
     status = pool.status
     desired = pool.spec.ready if isinstance(pool, SandboxPool) else None
     reason = next((each.reason for each in status.conditions if each.type == "Ready"), None)
-    counts = status.ready, status.starting, status.used, status.hits, status.misses
-    return PoolRow(pool.metadata.namespace, pool.name, desired, *counts, reason)
+    return PoolRow(
+        namespace=pool.metadata.namespace,
+        name=pool.name,
+        desired=desired,
+        ready=status.ready,
+        starting=status.starting,
+        used=status.used,
+        hits=status.hits,
+        misses=status.misses,
+        reason=reason,
+    )

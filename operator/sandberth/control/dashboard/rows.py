@@ -40,70 +40,98 @@ class Row(NamedTuple):
 
 FIELDS = Row._fields
 _MAX_NUMBER = 2**63 - 1  # The dashboard clamps numbers to 64 bits, which a faulty report may exceed.
-# Four CPU totals of a node: Pods listed in the node's load report, Pods not listed there yet, Pods being created, and
-# the total that the report itself states.
-_Sums = tuple[int, int, int, int | None]
+
+
+class _CpuTotals(NamedTuple):
+    """The fields of a `Row` that are costly to compute."""
+
+    confirmed: int
+    unconfirmed: int
+    in_progress: int
+    reported: int | None
+
+
+class _CachedTotals(NamedTuple):
+    inputs: object  # The totals are outdated once these differ.
+    totals: _CpuTotals
 
 
 class Rows:
     """Builds the dashboard's row for each node. Recomputes a node's CPU totals only if the node has changed."""
 
     def __init__(self) -> None:
-        # Caches each node's CPU totals by Node UID, together with the inputs whose change makes them outdated.
-        self._known: dict[str, tuple[object, _Sums]] = {}
+        self._cache: dict[str, _CachedTotals] = {}  # By the Node's UID.
 
     def build(
         self, fleet: Fleet, *, overcommit_percent: int, now_s: float, pool_uids: Container[str] = ()
     ) -> list[Row]:
-        known = self._known
-        self._known = {}
-        rows = [
-            _row(node, self._refresh_sums(node, known), overcommit_percent, now_s, pool_uids)
-            for node in tuple(fleet.nodes.values())
-        ]
-        rows.sort()
-        return rows
-
-    def _refresh_sums(self, node: Node, known: dict[str, tuple[object, _Sums]]) -> _Sums:
-        account = node.account
-        # A node's cached CPU totals stay valid until its report or one of these counters changes.
-        counts = (account.changes, len(account.allocations), account.in_progress, account.reported_only_cpu)
-        version = (account, account.report, counts)
-        last = known.get(node.facts.uid)
-        if last is None or last[0] != version:
-            last = (version, _sums(account))
-        self._known[node.facts.uid] = last
-        return last[1]
+        # Filling a new cache drops the nodes that are gone.
+        old_cache = self._cache
+        self._cache = {}
+        rows = []
+        for node in tuple(fleet.nodes.values()):
+            cached = _current_totals(node.account, old_cache.get(node.facts.uid))
+            self._cache[node.facts.uid] = cached
+            row = _row(node, cached.totals, overcommit_percent, now_s, pool_uids)
+            rows.append(_clamped(row))
+        return sorted(rows)
 
 
-def _sums(account: Account) -> _Sums:
+def _current_totals(account: Account, cached: _CachedTotals | None) -> _CachedTotals:
+    counters = (account.changes, len(account.allocations), account.in_progress, account.reported_only_cpu)
+    inputs = (account, account.report, counters)
+    if cached is not None and cached.inputs == inputs:
+        return cached
+    return _CachedTotals(inputs, _cpu_totals(account))
+
+
+def _cpu_totals(account: Account) -> _CpuTotals:
     unconfirmed = account.unconfirmed_size().cpu_millicores
-    confirmed = account.reconciled.cpu_millicores - unconfirmed - account.optimistic.in_progress_cpu
+    in_progress = account.optimistic.in_progress_cpu
+    confirmed = account.reconciled.cpu_millicores - unconfirmed - in_progress
     reported = None if account.report is None else account.report.allocated.cpu_millicores
-    return confirmed, unconfirmed, account.optimistic.in_progress_cpu, reported
+    return _CpuTotals(confirmed, unconfirmed, in_progress, reported)
 
 
-def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float, pool_uids: Container[str]) -> Row:
+def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, pool_uids: Container[str]) -> Row:
     account = node.account
     allocatable = node.facts.allocatable
     age = account.report_age_seconds(now_s)
     used = None if account.report is None else account.report.used
-    cells = (
-        node.facts.name,
-        allocatable.cpu_millicores,
-        node.overcommit_percent(overcommit_percent),
-        *sums,
-        account.last_report.used_cpu,
-        allocatable.memory_bytes,
-        max(account.held_memory, account.requested.memory),
-        None if used is None else used.memory_bytes,
-        account.sandboxes + sum(attempt_id.rpartition(".")[0] not in pool_uids for attempt_id in account.reported_only),
-        account.starting,
-        account.zombies,
-        None if age is None else max(0, int(age)),
-        fresh_reason(account, now_s)[1].value,
-        schedulable_reason(node, overcommit_percent, now_s)[1].value,
-        account.warm,
-        account.score.warm_cpu,
+    _, fresh = fresh_reason(account, now_s)
+    _, schedulable = schedulable_reason(node, overcommit_percent, now_s)
+    return Row(
+        name=node.facts.name,
+        cpu=allocatable.cpu_millicores,
+        overcommit_percent=node.overcommit_percent(overcommit_percent),
+        confirmed=totals.confirmed,
+        unconfirmed=totals.unconfirmed,
+        in_progress=totals.in_progress,
+        reported=totals.reported,
+        used=account.last_report.used_cpu,
+        memory=allocatable.memory_bytes,
+        memory_held=max(account.held_memory, account.requested.memory),
+        memory_used=None if used is None else used.memory_bytes,
+        sandboxes=account.sandboxes + _reported_only_sandboxes(account, pool_uids),
+        starting=account.starting,
+        zombies=account.zombies,
+        report_age_seconds=None if age is None else max(0, int(age)),
+        fresh=fresh.value,
+        schedulable=schedulable.value,
+        warm=account.warm,
+        warm_cpu=account.score.warm_cpu,
     )
-    return Row._make(min(cell, _MAX_NUMBER) if isinstance(cell, int) else cell for cell in cells)
+
+
+def _reported_only_sandboxes(account: Account, pool_uids: Container[str]) -> int:
+    """Count the sandboxes that only the node's report lists, without the warm Pods of pools."""
+    count = 0
+    for attempt_id in account.reported_only:
+        owner_uid, _, _ = attempt_id.rpartition(".")
+        if owner_uid not in pool_uids:
+            count += 1
+    return count
+
+
+def _clamped(row: Row) -> Row:
+    return Row._make([min(cell, _MAX_NUMBER) if isinstance(cell, int) else cell for cell in row])

@@ -15,13 +15,13 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from sandberth.control.dashboard.newest import Newest
+from sandberth.control.dashboard.newest import SnapshotCache
 from sandberth.core.errors import SandberthError
 
 MAX_WATCHERS = 16
-_SLOW_SECONDS = 10.0  # A browser that reads nothing for this long is disconnected.
-_STOP_SECONDS = 0.1
-_OWN_FETCHES = frozenset({"same-origin", "none"})
+_WRITE_TIMEOUT_SECONDS = 10.0  # A browser that reads nothing for this long is disconnected.
+_SHUTDOWN_TIMEOUT_SECONDS = 0.1
+_ALLOWED_FETCH_SITES = frozenset({"same-origin", "none"})
 _INLINE = re.compile(r"<(script|style)>(.*?)</\1>", re.DOTALL)
 _HEADERS = {
     "Server": "sandberth",
@@ -36,24 +36,26 @@ _HEADERS = {
 
 
 class DashboardServer:
-    """Serves `page` at / and snapshots at /events, to at most sixteen browsers. `port` is the bound port.
+    """Serves the page at / and snapshots at /events, to at most sixteen browsers. `port` is the bound port.
 
     A slow browser skips snapshots and does not delay the others.
     """
 
     def __init__(self, compose: Callable[[], bytes], *, now_s: Callable[[], float]) -> None:
-        self._newest = Newest(compose, now_s)
+        self._snapshots = SnapshotCache(compose, now_s)
         self._page = page_text()
-        self._headers = {**_HEADERS, "Content-Security-Policy": policy_of(self._page)}
+        self._headers = {**_HEADERS, "Content-Security-Policy": content_security_policy(self._page)}
         self._host = ""
         self.port = 0
         self.watchers = 0
         app = web.Application(middlewares=[self._guard])
         app.on_response_prepare.append(self._add_headers)
-        app.router.add_get("/", self._show, allow_head=False)
-        app.router.add_get("/events", self._stream, allow_head=False)
+        app.router.add_get("/", self._serve_page, allow_head=False)
+        app.router.add_get("/events", self._stream_snapshots, allow_head=False)
         # `handler_cancellation` frees a viewer's slot as soon as the browser disconnects.
-        self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=_STOP_SECONDS, handler_cancellation=True)
+        self._runner = web.AppRunner(
+            app, access_log=None, shutdown_timeout=_SHUTDOWN_TIMEOUT_SECONDS, handler_cancellation=True
+        )
 
     async def start(self, host: str, port: int) -> None:
         """Listen; port 0 takes any free one. Raises SandberthError if the port is taken."""
@@ -77,18 +79,19 @@ class DashboardServer:
     ) -> web.StreamResponse:
         if not is_own_host(request.headers.get("Host", ""), self._host):
             return web.Response(text="open the dashboard at localhost or an IP address\n", status=421)
-        fetched_from = request.headers.get("Sec-Fetch-Site")
-        if request.path != "/" and fetched_from is not None and fetched_from not in _OWN_FETCHES:
+        fetch_site = request.headers.get("Sec-Fetch-Site")
+        is_from_other_site = fetch_site is not None and fetch_site not in _ALLOWED_FETCH_SITES
+        if is_from_other_site and request.path != "/":  # A link on another site may lead to the page itself.
             return web.Response(text="not for other sites\n", status=403)
         return await handler(request)
 
     async def _add_headers(self, _: web.Request, response: web.StreamResponse) -> None:
         response.headers.update(self._headers)
 
-    async def _show(self, _: web.Request) -> web.Response:
+    async def _serve_page(self, _: web.Request) -> web.Response:
         return web.Response(text=self._page, content_type="text/html", charset="utf-8")
 
-    async def _stream(self, request: web.Request) -> web.StreamResponse:
+    async def _stream_snapshots(self, request: web.Request) -> web.StreamResponse:
         if self.watchers >= MAX_WATCHERS:
             return web.Response(text=f"{MAX_WATCHERS} dashboards are already open\n", status=503)
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
@@ -96,9 +99,9 @@ class DashboardServer:
         try:
             await response.prepare(request)
             while True:
-                async with asyncio.timeout(_SLOW_SECONDS):
-                    await response.write(b"data: " + self._newest.refresh() + b"\n\n")
-                await asyncio.sleep(self._newest.seconds_to_next())
+                async with asyncio.timeout(_WRITE_TIMEOUT_SECONDS):
+                    await response.write(b"data: " + self._snapshots.refresh() + b"\n\n")
+                await asyncio.sleep(self._snapshots.seconds_until_expiry())
         except TimeoutError:
             if request.transport is not None:
                 request.transport.abort()
@@ -112,16 +115,18 @@ class DashboardServer:
 def page_text() -> str:
     """Return page.html with page.js inlined, so that one response carries the whole dashboard."""
     folder = resources.files("sandberth.control.dashboard")
-    page, script = (folder.joinpath(name).read_text(encoding="utf-8") for name in ("page.html", "page.js"))
+    page = folder.joinpath("page.html").read_text(encoding="utf-8")
+    script = folder.joinpath("page.js").read_text(encoding="utf-8")
     return page.replace("<script></script>", f"<script>\n{script}</script>")
 
 
-def policy_of(page: str) -> str:
-    """Return the Content-Security-Policy of a page: its own inline script and style by their hashes, and no other."""
+def content_security_policy(page: str) -> str:
+    """Return a policy that allows only the page's own inline scripts and styles, by their hashes."""
     hashes: dict[str, list[str]] = {"script": [], "style": []}
     for kind, text in _INLINE.findall(page):
-        digest = base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
-        hashes[kind].append(f"'sha256-{digest}'")
+        digest = hashlib.sha256(text.encode()).digest()
+        encoded = base64.b64encode(digest).decode()
+        hashes[kind].append(f"'sha256-{encoded}'")
     return "; ".join(
         (
             "default-src 'none'",
@@ -142,7 +147,7 @@ def is_own_host(host: str, configured: str) -> bool:
     try:
         name = urlsplit(f"//{host}").hostname
         if name not in {"localhost", configured.lower()}:
-            ipaddress.ip_address(name or "")
+            ipaddress.ip_address(name or "")  # This raises ValueError for any other name.
     except ValueError:
         return False
     return True

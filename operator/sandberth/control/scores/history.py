@@ -16,7 +16,7 @@ from sandberth.core.placement.parameters import Parameters
 from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.sandbox import Decision
 
-_KEPT = 10_000
+_MAX_DECISIONS = 10_000
 
 
 class Scored(NamedTuple):
@@ -29,7 +29,7 @@ class Scored(NamedTuple):
     parameters: Parameters
     wall_s: float
 
-    def described(self) -> tuple[Decision, str]:
+    def describe(self) -> tuple[Decision, str]:
         """Return the placement decision in the format of a Sandbox's status, and its message."""
         record = decision_record(self.decision, 1, self.parameters, utc(self.wall_s))
         return record, placed_message(self.decision, self.parameters, self.requirements, ())
@@ -43,18 +43,19 @@ class History:
     def add(self, uid: str, scored: Scored) -> None:
         self._by_uid[uid] = scored
         self._unpublished.append(scored)
-        if len(self._by_uid) > _KEPT:
+        if len(self._by_uid) > _MAX_DECISIONS:
             self._by_uid.popitem(last=False)
 
     def document(self, uid: str) -> bytes | None:
         """Return the last decision for a Pod as JSON."""
         if uid not in self._by_uid:
             return None
-        record, message = self._by_uid[uid].described()
+        record, message = self._by_uid[uid].describe()
         return msgspec.json.encode({"decision": record.to_api(), "message": message})
 
     def publish(self, log: DecisionLog) -> None:
         """Move the new decisions to the dashboard's log."""
         while self._unpublished:
             scored = self._unpublished.popleft()
-            log.add(scored.namespace, scored.name, *scored.described())
+            record, message = scored.describe()
+            log.add(scored.namespace, scored.name, record, message)

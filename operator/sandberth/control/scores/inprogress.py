@@ -26,7 +26,8 @@ class InProgress:
         if self._is_decided(pod.uid, pod.resource_version):
             return
         if len(self._versions) >= _MAX_PODS:
-            self.remove(next(iter(self._versions)))
+            oldest_uid = next(iter(self._versions))
+            self.remove(oldest_uid)
         self._versions[pod.uid] = pod.resource_version
         self._state.ledger.reserve(_attempt_id(pod.uid), node_uid, pod.nominal, pod.requests, pod.namespace)
 
@@ -36,13 +37,16 @@ class InProgress:
 
     def sweep(self) -> None:
         """Release the reservations of Pods that came and went while the watch was broken, and so caused no event."""
-        for uid in [uid for uid, version in self._versions.items() if self._is_decided(uid, version)]:
+        decided = [uid for uid, version in self._versions.items() if self._is_decided(uid, version)]
+        for uid in decided:
             self.remove(uid)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         pod = new or old
-        version = None if pod is None else self._versions.get(pod.uid)
-        if pod is not None and version is not None and (new is None or self._is_decided(pod.uid, version)):
+        if pod is None or pod.uid not in self._versions:
+            return
+        is_deleted = new is None
+        if is_deleted or self._is_decided(pod.uid, self._versions[pod.uid]):
             self.remove(pod.uid)
 
     def _is_decided(self, uid: str, version: int) -> bool:
@@ -50,9 +54,11 @@ class InProgress:
         pods = self._state.stores.pods
         pod = pods.get(uid)
         if pod is None:
+            # If the cache has already passed this version, the Pod must have been deleted.
             return 0 < version <= pods.resource_version
-        has_failed = pod.unschedulable is not None and pod.resource_version > version
-        return bool(pod.node_name) or pod.deleting or pod.terminal or has_failed
+        if pod.node_name or pod.deleting or pod.terminal:
+            return True
+        return pod.unschedulable is not None and pod.resource_version > version
 
 
 def _attempt_id(uid: str) -> str:

@@ -31,12 +31,12 @@ from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.paths import capacity_path, configmap_path, node_path, pod_path
 from sandberth.kube.api.retries import watch_pause
 from sandberth.kube.api.store import Store, mapping_key
-from sandberth.kube.resources.nodecapacity import readable
+from sandberth.kube.resources.nodecapacity import NodeCapacity, readable
 from sandberth.kube.resources.nodes import decode_node
 
 LOG = logging.getLogger(__name__)
 _SWEEP_SECONDS = 1.0
-_SILENCE_LIMIT_SECONDS = 300.0
+_MAX_SILENCE_SECONDS = 300.0
 
 
 class Extender:
@@ -44,49 +44,66 @@ class Extender:
 
     def __init__(self, settings: Settings, scoring: ScoreSettings, client: Client) -> None:
         metrics = Metrics()
-        state = self._state = State(settings, Api(client, metrics), metrics)
+        state = State(settings, Api(client, metrics), metrics)
         EventHandlers(state).connect()
+        self._state = state
         self._scoring = scoring
         self._scorer = Scorer(state, scoring)
         self._flags = FlagSource(state, self._scorer.handle_flags_change)
-        configmaps = Store[dict[str, Any]](mapping_key)
+
+        configmaps: Store[dict[str, Any]] = Store(mapping_key)
         configmaps.subscribe(lambda _, new: self._flags.observe(new))
         by_name = {"fieldSelector": f"metadata.name={names.FLAGS_CONFIGMAP}"}
+        self._pod_informer = Informer(client, pod_path(), state.stores.pods, self._scorer.decode_pod)
+        self._node_informer = Informer(client, node_path(), state.stores.nodes, decode_node)
+        self._capacity_informer = Informer(client, capacity_path(), state.stores.capacities, _decode_capacity)
+        self._flags_informer = Informer(client, configmap_path(settings.namespace), configmaps, decoded, params=by_name)
         self._informers: list[Informer[Any]] = [
-            Informer(client, pod_path(), state.stores.pods, self._scorer.decode_pod),
-            Informer(client, node_path(), state.stores.nodes, decode_node),
-            Informer(client, capacity_path(), state.stores.capacities, lambda raw: readable(decoded(raw))[0]),
-            Informer(client, configmap_path(settings.namespace), configmaps, decoded, params=by_name),
+            self._pod_informer,
+            self._node_informer,
+            self._capacity_informer,
+            self._flags_informer,
         ]
-        registry = self._registry = CollectorRegistry()
+
+        registry = CollectorRegistry()
         ProcessCollector(registry=registry)
         registry.register(metrics.placement_seconds)
         registry.register(metrics.placement_images)
         requests = Counter("sandberth_scores_requests", "Requests of kube-scheduler.", ["outcome"], registry=registry)
-        waiting = Gauge("sandberth_scores_in_progress", "Scored Pods that are not bound yet.", registry=registry)
-        waiting.set_function(lambda: len(self._scorer.in_progress))
-        self._server = ExtenderServer(self._scorer, lambda: all(each.is_synced for each in self._informers), requests)
+        in_progress = Gauge("sandberth_scores_in_progress", "Scored Pods that are not bound yet.", registry=registry)
+        in_progress.set_function(lambda: len(self._scorer.in_progress))
+        self._registry = registry
+        self._server = ExtenderServer(self._scorer, self._is_synced, requests)
 
     async def run(self, stopped: asyncio.Event) -> None:
         """Serve until `stopped` is set. Raises SandberthError if a port is in use or a watch cannot go on."""
         settings = self._state.settings
-        work = [self._sweep, self._watch_flags, *(informer.run for informer in self._informers[:-1])]
+        loops = [
+            self._sweep,
+            self._watch_flags,
+            self._pod_informer.run,
+            self._node_informer.run,
+            self._capacity_informer.run,
+        ]
         probes = Server(alive=self._liveness_problem, ready=self._readiness_problem, exposition=self._exposition)
-        probes.documents = lambda path: self._scorer.history.document(path.partition("/decisions/")[2])
+        probes.documents = self._decision_document
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._server.stop)
             stack.push_async_callback(probes.stop)
-            LOG.info("Scores on port %d.", await self._server.start(self._scoring.host, self._scoring.port))
+            port = await self._server.start(self._scoring.host, self._scoring.port)
+            LOG.info("Scores on port %d.", port)
             if settings.dashboard_port:
-                page = Page(self._state, role=lambda: "scoring", leader=lambda: "", queues=lambda: Queues(0, 0))
+                page = Page(
+                    self._state, role=lambda: "scoring", leader=lambda: "", queues=lambda: Queues(queued=0, waiting=0)
+                )
                 stack.push_async_callback(page.server.stop)
                 await page.server.start(settings.dashboard_host, settings.dashboard_port)
-                work.append(page.record_history)
+                loops.append(page.record_history)
             await probes.start(settings.metrics_host, settings.metrics_port)
             LOG.info("Probes and metrics on port %d.", probes.port)
             try:
                 async with asyncio.TaskGroup() as group:
-                    tasks = [group.create_task(each()) for each in work]
+                    tasks = [group.create_task(run_loop()) for run_loop in loops]
                     await stopped.wait()
                     for task in tasks:
                         task.cancel()
@@ -105,7 +122,7 @@ class Extender:
             except SandberthError:
                 await asyncio.sleep(watch_pause(failures, state.rng))
         self._flags.observe(None)
-        await self._informers[-1].run()
+        await self._flags_informer.run()
 
     async def _sweep(self) -> None:
         while True:
@@ -114,18 +131,33 @@ class Extender:
             self._state.fleet.starts.review(self._state.now_s())
             self._scorer.history.publish(self._state.decisions)
 
+    def _is_synced(self) -> bool:
+        return all(informer.is_synced for informer in self._informers)
+
     def _readiness_problem(self) -> str | None:
-        blind = (each for each in self._informers if not each.is_synced or each.seconds_blind() > BLIND_SECONDS)
-        return next((each.obstacle or f"the first list of {each.path} is not complete" for each in blind), None)
+        for informer in self._informers:
+            if not informer.is_synced or informer.seconds_blind() > BLIND_SECONDS:
+                return informer.obstacle or f"the first list of {informer.path} is not complete"
+        return None
 
     def _liveness_problem(self) -> str | None:
-        pods = self._informers[0]
-        is_silent = pods.is_synced and pods.seconds_since_activity() > _SILENCE_LIMIT_SECONDS
-        return f"the stream of {pods.path} is silent" if is_silent else None
+        pods = self._pod_informer
+        if pods.is_synced and pods.seconds_since_activity() > _MAX_SILENCE_SECONDS:
+            return f"the stream of {pods.path} is silent"
+        return None
+
+    def _decision_document(self, path: str) -> bytes | None:
+        _, _, pod_uid = path.partition("/decisions/")
+        return self._scorer.history.document(pod_uid)
 
     def _exposition(self) -> bytes:
         nodes = exposition(self._state.fleet, self._state.now_s(), self._scorer.parameters)
         return generate_latest(self._registry) + nodes.encode()
+
+
+def _decode_capacity(content: bytes) -> NodeCapacity:
+    capacity, _ = readable(decoded(content))
+    return capacity
 
 
 def run_scores(settings: Settings, scoring: ScoreSettings, *, json_logs: bool = False) -> None:

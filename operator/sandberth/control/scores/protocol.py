@@ -49,9 +49,11 @@ def decode_request(content: bytes) -> Request:
     if arguments.node_names is None:
         raise InvalidRequestError("NodeNames is missing: set nodeCacheCapable: true for this extender")
     metadata = pod.metadata
-    if not metadata.uid or max(map(len, (metadata.uid, metadata.name, metadata.namespace))) > _MAX_NAME_LENGTH:
+    longest_name = max(len(metadata.uid), len(metadata.name), len(metadata.namespace))
+    if not metadata.uid or longest_name > _MAX_NAME_LENGTH:
         raise InvalidRequestError(f"Pod.metadata needs a uid, and names of at most {_MAX_NAME_LENGTH} characters")
-    return Request(pod, spec, list(dict.fromkeys(arguments.node_names)))
+    unique_names = list(dict.fromkeys(arguments.node_names))
+    return Request(pod, spec, unique_names)
 
 
 def encode_scores(node_names: Iterable[str], scores: Mapping[str, int] = MappingProxyType({})) -> bytes:

@@ -1,6 +1,6 @@
 """Recommends one of the nodes that kube-scheduler offers for a Pod, with Best-of-K."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from functools import lru_cache
 
@@ -57,21 +57,21 @@ class Scorer:
             # The extender already counts a new Pod by its size. Adding its projected usage (an estimate of what it will
             # use) would count the Pod twice.
             projected_usage=False,
-            memory_score=False,  # It would drown the CPU usage, which is what evens out hidden load.
+            memory_score=False,  # It would outweigh the CPU usage, which is what evens out hidden load.
             sampler=Sampler.UNIFORM,
         )
 
     def decode_pod(self, content: bytes) -> PodFacts:
         """Decode a Pod from the watch. A Pod of our scheduler gets the same nominal size that scoring uses for it."""
         pod = _decode_pod(content)
-        return _sized(pod) if self._is_ours(pod) else pod_facts(pod)
+        return _with_scored_size(pod) if self._is_ours(pod) else pod_facts(pod)
 
     def recommend(self, request: Request) -> tuple[str, bytes]:
         """Score the nodes; return the `outcome` metric label and the response body. Raises InvalidRequestError."""
         if not self._is_ours(request.pod):
             return "other-scheduler", encode_scores(request.node_names)
         try:
-            pod = _sized(request.pod)
+            pod = _with_scored_size(request.pod)
             constraints = self._constraints(request)
             preferred = most_preferred(request.spec, request.node_names, self._state.fleet)
         except (SandberthError, ValueError, TypeError, RecursionError) as error:
@@ -81,40 +81,42 @@ class Scorer:
         requirements = Requirements(
             pod.nominal, pod.requests, constraints=constraints, images=pod.images, namespace=pod.namespace
         )
-        wanted = PlacementRequest(state.fleet, requirements, parameters, state.rng, state.now_s())
+        placement = PlacementRequest(state.fleet, requirements, parameters, state.rng, state.now_s())
         self.in_progress.remove(pod.uid)
-        working = self._working(request.node_names, pod)
+        healthy = self._without_failing_nodes(request.node_names, pod)
         with state.metrics.placement_seconds.time():
-            decision = self._choose([name for name in preferred if name in working], working, wanted)
+            healthy_preferred = [name for name in preferred if name in healthy]
+            decision = self._choose(healthy_preferred, healthy, placement)
         if decision.chosen is None:
             return "unknown-nodes", encode_scores(request.node_names)
-        node = decision.chosen.node.facts
-        self.in_progress.add(pod, node.uid)
-        state.metrics.count_image(expect_pod(wanted, decision.chosen.node))
+
+        node = decision.chosen.node
+        self.in_progress.add(pod, node.facts.uid)
+        image_presence = expect_pod(placement, node)
+        state.metrics.count_image(image_presence)
         self.history.add(pod.uid, Scored(pod.namespace, pod.name, decision, requirements, parameters, state.wall_s()))
-        if not preferences(request.spec):
-            return "scored", encode_scores(request.node_names, {node.name: MAX_SCORE})
-        # No preference may outweigh that starts fail on a node.
-        base = MAX_SCORE - _TIE_BREAK_SCORE if len(working) < len(request.node_names) else 0
-        scores = dict.fromkeys(working, base) | {node.name: base + _TIE_BREAK_SCORE}
+        scores = _node_scores(request, node.facts.name, healthy)
         return "scored", encode_scores(request.node_names, scores)
 
     def _constraints(self, request: Request) -> Constraints:
-        """kube-scheduler has filtered the nodes, so the selectors matter only for finding the spare ones."""
-        fields = (
-            ("tolerations", "nodeSelector", "affinity") if self.parameters.target_load_percent else ("tolerations",)
-        )
-        return _parse_constraints(msgspec.json.encode({field: request.spec.get(field) for field in fields}))
+        fields = ["tolerations"]
+        if self.parameters.target_load_percent:
+            # kube-scheduler has filtered the nodes, so the selectors matter only for finding the spare ones.
+            fields += ["nodeSelector", "affinity"]
+        partial_spec = {field: request.spec.get(field) for field in fields}
+        return _parse_constraints(msgspec.json.encode(partial_spec))
 
-    def _working(self, offered: list[str], pod: PodFacts) -> dict[str, None]:
+    def _without_failing_nodes(self, offered: list[str], pod: PodFacts) -> Collection[str]:
         """Return the offered nodes without those on which the Pod would fail to start, unless that leaves none.
 
-        Nobody moves a plain Pod. So the next of its workload must go elsewhere, or no start could confirm the failure.
+        A plain Pod that fails is not moved. So the next Pod of its workload must go to another node, where a successful
+        start can confirm that the first node is at fault.
         """
         fleet = self._state.fleet
-        names = dict.fromkeys(offered)
+        names = dict.fromkeys(offered)  # This serves as an ordered set.
         closed = [health for health in fleet.starts.failing() if health.is_closed_to(pod.namespace)]
-        for health in (*closed, *fleet.starts.failed_on(pod.workload, self._state.now_s())):
+        failed_before = fleet.starts.failed_on(pod.workload, self._state.now_s())
+        for health in (*closed, *failed_before):
             if (node := fleet.nodes.get(health.node_uid)) is not None:
                 names.pop(node.facts.name, None)
         return names or dict.fromkeys(offered)
@@ -128,14 +130,31 @@ class Scorer:
         def is_untainted(node: Node) -> bool:
             return not request.requirements.constraints.avoided_taints(node.facts)
 
-        for names, usable in ((preferred, is_untainted), (offered, is_untainted), (offered, lambda _: True)):
-            decision = choose(replace(request, offer=Offer(dict.fromkeys(names), usable)))
-            if decision.chosen is not None:
-                break
+        def choose_among(names: Iterable[str], is_usable: Callable[[Node], bool]) -> NodeChoice:
+            offer = Offer(dict.fromkeys(names), is_usable)
+            return choose(replace(request, offer=offer))
+
+        decision = choose_among(preferred, is_untainted)
+        if decision.chosen is None:
+            decision = choose_among(offered, is_untainted)
+        if decision.chosen is None:
+            decision = choose_among(offered, lambda _: True)
         return decision
 
     def _is_ours(self, pod: Pod) -> bool:
         return (pod.spec.scheduler_name or DEFAULT_SCHEDULER) in self._settings.scheduler_names
+
+
+def _node_scores(request: Request, recommended: str, healthy: Collection[str]) -> dict[str, int]:
+    """Return the scores by node name. A node that is left out scores 0."""
+    if not preferences(request.spec):
+        return {recommended: MAX_SCORE}
+    # If starts fail on some nodes, all others get a lead that none of the Pod's preferences can outweigh.
+    has_failing_nodes = len(healthy) < len(request.node_names)
+    base_score = MAX_SCORE - _TIE_BREAK_SCORE if has_failing_nodes else 0
+    scores = dict.fromkeys(healthy, base_score)
+    scores[recommended] = base_score + _TIE_BREAK_SCORE
+    return scores
 
 
 @lru_cache(maxsize=16)
@@ -144,10 +163,11 @@ def _parse_constraints(spec: bytes) -> Constraints:
     return constraints_of(msgspec.json.decode(spec))
 
 
-def _sized(pod: Pod) -> PodFacts:
+def _with_scored_size(pod: Pod) -> PodFacts:
+    """Return a Pod's facts, with a nominal size that counts even if the Pod requests little or nothing."""
     facts = pod_facts(pod)
     requested = facts.requests.size
-    least = Resources(requested.cpu_millicores, max(requested.memory_bytes, DEFAULT_SIZE.memory_bytes))
-    size = nominal_of(pod.metadata.annotations or {}, least)
+    fallback = Resources(requested.cpu_millicores, max(requested.memory_bytes, DEFAULT_SIZE.memory_bytes))
+    size = nominal_of(pod.metadata.annotations or {}, fallback)
     cpu = max(size.cpu_millicores, DEFAULT_SIZE.cpu_millicores)
     return msgspec.structs.replace(facts, nominal=Resources(cpu, size.memory_bytes), by_extender=True)

@@ -12,7 +12,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.listening import listening_socket
 
 OUTCOMES = ("scored", "other-scheduler", "unknown-nodes", "not-ready", "invalid")
-_BODY_SECONDS = 2.0
+_BODY_TIMEOUT_SECONDS = 2.0
 _TOO_LARGE = "the body has more than 4 MiB: set nodeCacheCapable: true for this extender"
 
 
@@ -46,7 +46,7 @@ class ExtenderServer:
         if (request.content_length or 0) > MAX_REQUEST_BYTES:
             return self._reject("invalid", 413, _TOO_LARGE)
         try:
-            async with asyncio.timeout(_BODY_SECONDS):
+            async with asyncio.timeout(_BODY_TIMEOUT_SECONDS):
                 content = await request.read()
             outcome, body = self._scorer.recommend(decode_request(content))
         except web.HTTPRequestEntityTooLarge:

@@ -23,12 +23,12 @@ LOG = logging.getLogger(__name__)
 BURST = 10  # At most this many Events with the same reason are sent in a burst, before the rate limit applies.
 # Once a reason has used up its burst allowance, one new Event with that reason is sent per this interval. The rest are
 # dropped.
-SECONDS_EACH = 6.0
-AGAIN_SECONDS = 300.0  # The count of a repeated Event is written to the API server at most once per this interval.
-_PENDING_SECONDS = 60.0  # Unsent Events are kept this long, in case this replica becomes the leader.
+REFILL_SECONDS = 6.0
+MIN_RESEND_SECONDS = 300.0  # The count of a repeated Event is written at most once per this interval.
+_MAX_PENDING_SECONDS = 60.0  # Unsent Events are kept this long, in case this replica becomes the leader.
 _MAX_PENDING = 200
 _MAX_SENT = 1_000
-_MESSAGE_BYTES = 1_024  # The API server's limit on the length of an Event's message.
+_MAX_MESSAGE_BYTES = 1_024  # The API server's limit on the length of an Event's message.
 _MAX_NAME_LENGTH = 200
 
 Key = tuple[str, str, str]
@@ -58,9 +58,9 @@ class _Event:
     reason: str
     message: str
     name: str
-    since_s: float
-    # True if the Event reports a single occurrence. A new leader that reports it again leaves the stored Event alone.
-    is_case: bool = False
+    queued_s: float
+    # A new leader that reports a single occurrence again leaves the stored Event alone.
+    is_single_occurrence: bool = False
     count: int = 1
     sent_s: float | None = None  # When the Event was last sent, or None if it never was.
 
@@ -79,21 +79,31 @@ class _Event:
             "count": self.count,
         }
 
-    def change(self, now: str) -> dict[str, Any]:
+    def patch(self, now: str) -> dict[str, Any]:
         return {"message": self.message, "count": self.count, "lastTimestamp": now}
 
 
 @dataclass(slots=True)
-class _Allowance:
-    """The token bucket of one reason, and the number of dropped Events."""
+class _TokenBucket:
+    """The rate limit of one reason."""
 
     burst: int
-    at_s: float
-    left: float
-    left_out: int = 0
+    tokens: float
+    refilled_s: float
+    dropped: int = 0  # The Events dropped since the last one that passed.
 
-    def left_at(self, now_s: float) -> float:
-        return min(float(self.burst), self.left + max(0.0, now_s - self.at_s) / SECONDS_EACH)
+    def tokens_at(self, now_s: float) -> float:
+        elapsed = max(0.0, now_s - self.refilled_s)
+        return min(float(self.burst), self.tokens + elapsed / REFILL_SECONDS)
+
+    def take_token(self, now_s: float) -> bool:
+        """Take a token, or return False if there is none."""
+        self.tokens = self.tokens_at(now_s)
+        self.refilled_s = now_s
+        if self.tokens < 1:
+            return False
+        self.tokens -= 1
+        return True
 
 
 @dataclass(slots=True)
@@ -103,13 +113,15 @@ class Events:
     _sent: OrderedDict[Key, _Event] = field(default_factory=OrderedDict)
     _pending: OrderedDict[Key, _Event] = field(default_factory=OrderedDict)
     # One rate limit for each Event reason. There are only a few reasons.
-    _allowances: dict[str, _Allowance] = field(default_factory=dict)
+    _buckets: dict[str, _TokenBucket] = field(default_factory=dict)
 
     def allows(self, about: About, reason: str, now_s: float) -> bool:
         """Return whether the rate limit allows this Event, for callers that can try again later."""
         key = _key(about, reason)
-        allowance = self._allowances.get(reason)
-        return key in self._sent or key in self._pending or allowance is None or allowance.left_at(now_s) >= 1
+        if key in self._sent or key in self._pending:
+            return True
+        bucket = self._buckets.get(reason)
+        return bucket is None or bucket.tokens_at(now_s) >= 1
 
     def record(
         self,
@@ -132,24 +144,28 @@ class Events:
         if event is not None:
             event.count += 1
             event.message = _truncated(message)
-            if event.sent_s is not None and now_s - event.sent_s >= AGAIN_SECONDS:
-                event.since_s = now_s
+            if event.sent_s is not None and now_s - event.sent_s >= MIN_RESEND_SECONDS:
+                event.queued_s = now_s
                 self._pending[key] = event
             return
-        allowance = self._allowances.setdefault(reason, _Allowance(burst, now_s, float(burst)))
-        allowance.left = allowance.left_at(now_s)
-        allowance.at_s = now_s
-        if allowance.left < 1:
-            allowance.left_out += 1
+
+        bucket = self._buckets.setdefault(reason, _TokenBucket(burst, tokens=float(burst), refilled_s=now_s))
+        if not bucket.take_token(now_s):
+            bucket.dropped += 1
             metrics.events.labels(reason, "left-out").inc()
             return
-        allowance.left -= 1
-        if allowance.left_out:
-            message += f" ({allowance.left_out} more like this were dropped)"
-            allowance.left_out = 0
-        digest = sha256("\n".join((about.namespace, *key)).encode()).hexdigest()[:16]
-        name = f"{about.name[:_MAX_NAME_LENGTH].rstrip('.-')}.{digest}"
-        self._pending[key] = _Event(about, reason, _truncated(message), name, now_s, bool(case))
+        if bucket.dropped:
+            message += f" ({bucket.dropped} more like this were dropped)"
+            bucket.dropped = 0
+
+        self._pending[key] = _Event(
+            about=about,
+            reason=reason,
+            message=_truncated(message),
+            name=_event_name(about, key),
+            queued_s=now_s,
+            is_single_occurrence=bool(case),
+        )
         if len(self._pending) > _MAX_PENDING:
             self._pending.popitem(last=False)
 
@@ -158,7 +174,7 @@ class Events:
         pending = list(self._pending.items())
         self._pending.clear()
         for key, event in pending:
-            if now_s - event.since_s > _PENDING_SECONDS:
+            if now_s - event.queued_s > _MAX_PENDING_SECONDS:
                 # Drop an old Event that this replica queued while on standby, because the leader has already sent it.
                 continue
             is_new = event.sent_s is None
@@ -181,7 +197,7 @@ class Events:
         now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
         if not is_new:
             try:
-                await api.patch_event(event.about.namespace, event.name, event.change(now))
+                await api.patch_event(event.about.namespace, event.name, event.patch(now))
             except ApiError as error:
                 if not error.not_found:
                     raise
@@ -194,17 +210,29 @@ class Events:
                 raise
             # An earlier leader already created this Event, so update it and add its stored count to this replica's
             # count.
-            if not event.is_case:
-                again = {"message": event.message, "lastTimestamp": now}
-                event.count += (await api.patch_event(event.about.namespace, event.name, again)).get("count", 0)
+            if not event.is_single_occurrence:
+                patch = {"message": event.message, "lastTimestamp": now}
+                own_count = event.count
+                stored = await api.patch_event(event.about.namespace, event.name, patch)
+                event.count = own_count + stored.get("count", 0)
 
 
 def _key(about: About, reason: str, case: str = "") -> Key:
-    return about.uid or about.name, reason, case
+    object_id = about.uid or about.name
+    return object_id, reason, case
+
+
+def _event_name(about: About, key: Key) -> str:
+    """Return a name that is the same on every replica, so that a new leader finds its predecessor's Event."""
+    identity = "\n".join((about.namespace, *key))
+    digest = sha256(identity.encode()).hexdigest()[:16]
+    prefix = about.name[:_MAX_NAME_LENGTH].rstrip(".-")
+    return f"{prefix}.{digest}"
 
 
 def _truncated(message: str) -> str:
     content = message.encode(errors="replace")
-    if len(content) <= _MESSAGE_BYTES:
+    if len(content) <= _MAX_MESSAGE_BYTES:
         return message
-    return content[: _MESSAGE_BYTES - 3].decode(errors="ignore") + "…"
+    kept_bytes = _MAX_MESSAGE_BYTES - len("…".encode())
+    return content[:kept_bytes].decode(errors="ignore") + "…"

@@ -1,6 +1,6 @@
-"""Limits repeated log lines to a few per kind in ten seconds, and counts the rest.
+"""Limits repeated log lines to a few per template in ten seconds, and counts the rest.
 
-A kind is a message before its arguments are filled in. Lines with `extra=EVERY_ONE`, such as decisions, always pass.
+A template is a message without its arguments. Lines with `extra=EVERY_ONE`, such as decisions, always pass.
 """
 
 import logging
@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 EVERY_ONE = {"every_one": True}
 _WINDOW_SECONDS = 10.0
-_LINES = 20
+_MAX_LINES_PER_WINDOW = 20
 # Track at most this many log message templates, because a preformatted message is a new template each time.
-_KINDS = 1000
+_MAX_TEMPLATES = 1000
 
 
 class RepeatFilter(logging.Filter):
@@ -24,21 +24,22 @@ class RepeatFilter(logging.Filter):
         super().__init__()
         self._clock = clock
         # For each logger and message template: when its rate limit window began, and how many lines were logged since.
-        self._kinds: dict[tuple[str, str], tuple[float, int]] = {}
+        self._windows: dict[tuple[str, str], tuple[float, int]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
         if getattr(record, "every_one", False):
             return True
-        kind = (record.name, str(record.msg))
-        now = self._clock()
-        began, lines = self._kinds.get(kind, (now, 0))
-        if now - began >= _WINDOW_SECONDS:
-            if lines > _LINES:
-                record.msg = f"{record.getMessage()} ({lines - _LINES} more like this were left out before)"
+        key = (record.name, str(record.msg))
+        now_s = self._clock()
+        start_s, lines = self._windows.get(key, (now_s, 0))
+        if now_s - start_s >= _WINDOW_SECONDS:
+            dropped = lines - _MAX_LINES_PER_WINDOW
+            if dropped > 0:
+                record.msg = f"{record.getMessage()} ({dropped} more like this were left out before)"
                 record.args = ()
-            began = now
+            start_s = now_s
             lines = 0
-        if kind not in self._kinds and len(self._kinds) >= _KINDS:
-            self._kinds.clear()
-        self._kinds[kind] = (began, lines + 1)
-        return lines < _LINES
+        if key not in self._windows and len(self._windows) >= _MAX_TEMPLATES:
+            self._windows.clear()
+        self._windows[key] = (start_s, lines + 1)
+        return lines < _MAX_LINES_PER_WINDOW

@@ -6,7 +6,6 @@ Metrics computed from the state are in `control/gauges.py` and `control/nodes/me
 import platform
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import product
-from typing import TypeVar
 
 from prometheus_client import (
     CollectorRegistry,
@@ -39,7 +38,6 @@ NO_NODE = "none"
 DELETED = "Deleted"  # The value of the lifetime metric's `end` label for a Sandbox that was deleted while running.
 ENDED_ATTEMPTS = (PlacedReason.POD_LOST, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE)
 RETRIED = ("create", "sandbox", "nodecapacity")
-M = TypeVar("M", Counter, Histogram)
 
 
 class Metrics:
@@ -49,7 +47,8 @@ class Metrics:
     """
 
     def __init__(self) -> None:
-        registry = self.registry = CollectorRegistry()
+        registry = CollectorRegistry()
+        self.registry = registry
         counter = self._add_counter
         histogram = self._add_histogram
         ProcessCollector(registry=registry)
@@ -115,19 +114,38 @@ class Metrics:
         )
 
         # --- the API server ---
-        text = "API requests, by verb, resource and status code; none if there was no response."
-        self._requests = counter("sandberth_api_requests", text, verb=(), resource=(), code=())
-        text = "Time until a response began; watches are left out."
-        self._request_seconds = histogram("sandberth_api_request_seconds", text, _REQUEST_BUCKETS, verb=(), resource=())
-        self._answers: dict[tuple[str, str, int], tuple[Counter, Histogram | None]] = {}
+        self._requests = counter(
+            "sandberth_api_requests",
+            "API requests, by verb, resource and status code; none if there was no response.",
+            verb=(),
+            resource=(),
+            code=(),
+        )
+        self._request_seconds = histogram(
+            "sandberth_api_request_seconds",
+            "Time until a response began; watches are left out.",
+            _REQUEST_BUCKETS,
+            verb=(),
+            resource=(),
+        )
+        # The series are cached by verb, resource and status, because `labels()` costs more than the increment.
+        self._response_series: dict[tuple[str, str, int], tuple[Counter, Histogram | None]] = {}
         self.api_errors = counter(
             "sandberth_api_errors", "Writes that failed, by reason.", verb=(), resource=(), reason=()
         )
-        text = "Retries after a failed request, by kind of work and failure class."
         self.reconciles = counter("sandberth_reconciles", "Reconciles of Sandboxes.")
-        self.retries = counter("sandberth_retries", text, of=RETRIED, failure=Failure)
-        text = "Kubernetes Events, by reason and whether they were sent, failed, or dropped by the rate limit."
-        self.events = counter("sandberth_events", text, reason=(), outcome=())
+        self.retries = counter(
+            "sandberth_retries",
+            "Retries after a failed request, by kind of work and failure class.",
+            of=RETRIED,
+            failure=Failure,
+        )
+        self.events = counter(
+            "sandberth_events",
+            "Kubernetes Events, by reason and whether they were sent, failed, or dropped by the rate limit.",
+            reason=(),
+            outcome=(),
+        )
 
         # --- nodes and flags ---
         self.reports = counter(
@@ -139,22 +157,37 @@ class Metrics:
         )
 
         # --- the process ---
-        text = "Changes that a stream missed and a list found."
-        self.healed = counter("sandberth_healed_objects", text, stream=("nodes", "nodecapacities"))
+        self.healed = counter(
+            "sandberth_healed_objects",
+            "Changes that a stream missed and a list found.",
+            stream=("nodes", "nodecapacities"),
+        )
         self.shell_restarts = counter("sandberth_shell_restarts", "Times that kopf ended and was started again.")
-        text = "Time from acquiring the Lease until this process could place; 0 before."
-        self.takeover_seconds = Gauge("sandberth_takeover_seconds", text, registry=registry)
+        self.takeover_seconds = Gauge(
+            "sandberth_takeover_seconds",
+            "Time from acquiring the Lease until this process could place; 0 before.",
+            registry=registry,
+        )
         self.lease_errors = counter("sandberth_lease_errors", "Reads and writes of the Lease that failed.")
 
     def _add_counter(self, name: str, text: str, **labels: Iterable[str]) -> Counter:
-        return _start_series(Counter(name, text, labels, registry=self.registry), labels)
+        """Register a counter. Each keyword names a label, and gives the values that are known in advance."""
+        counter = Counter(name, text, labelnames=labels, registry=self.registry)
+        _initialise_series(counter, labels)
+        return counter
 
     def _add_histogram(self, name: str, text: str, buckets: Sequence[float], **labels: Iterable[str]) -> Histogram:
-        return _start_series(Histogram(name, text, labels, registry=self.registry, buckets=buckets), labels)
+        histogram = Histogram(name, text, labelnames=labels, registry=self.registry, buckets=buckets)
+        _initialise_series(histogram, labels)
+        return histogram
 
     def count_decision(self, mode: AccountingMode, decision: NodeChoice) -> None:
-        placed = FALLBACK if decision.fallback else PLACED
-        outcome = NO_NODE if decision.chosen is None else placed
+        if decision.chosen is None:
+            outcome = NO_NODE
+        elif decision.fallback:
+            outcome = FALLBACK
+        else:
+            outcome = PLACED
         self._placements.labels(mode.value, outcome).inc()
         self._compared.inc(decision.compared)
         for reason, count in decision.rejected.items():
@@ -169,19 +202,24 @@ class Metrics:
 
     def count_response(self, verb: str, path: str, status: int, seconds: float) -> None:
         resource, _ = resource_of(path)
-        series = self._answers.get((verb, resource, status))
-        if series is None:  # Cache the Prometheus series, because `labels()` costs more than the increment.
-            count = self._requests.labels(verb, resource, str(status) if status else UNANSWERED)
-            times = None if verb == "watch" else self._request_seconds.labels(verb, resource)
-            series = self._answers[verb, resource, status] = count, times
-        count, times = series
-        count.inc()
-        if times is not None:
-            times.observe(seconds)
+        key = (verb, resource, status)
+        if key not in self._response_series:
+            self._response_series[key] = self._series_for(verb, resource, status)
+        requests, durations = self._response_series[key]
+        requests.inc()
+        if durations is not None:
+            durations.observe(seconds)
+
+    def _series_for(self, verb: str, resource: str, status: int) -> tuple[Counter, Histogram | None]:
+        code = str(status) if status else UNANSWERED
+        requests = self._requests.labels(verb, resource, code)
+        durations = None if verb == "watch" else self._request_seconds.labels(verb, resource)
+        return requests, durations
 
 
-def _start_series(metric: M, labels: Mapping[str, Iterable[str]]) -> M:
+def _initialise_series(metric: Counter | Histogram, labels: Mapping[str, Iterable[str]]) -> None:
     """Create a series for each combination of the known label values."""
-    for values in product(*labels.values()) if labels else ():
+    if not labels:
+        return
+    for values in product(*labels.values()):
         metric.labels(*values)
-    return metric

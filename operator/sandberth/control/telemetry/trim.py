@@ -4,7 +4,7 @@ import asyncio
 import ctypes
 from collections.abc import Callable
 
-_PAUSE_SECONDS = 60.0
+_INTERVAL_SECONDS = 60.0
 
 
 def find_malloc_trim() -> Callable[[int], int] | None:
@@ -15,6 +15,8 @@ def find_malloc_trim() -> Callable[[int], int] | None:
 async def trim_periodically() -> None:
     """Return freed memory in the middle of the heap to the system once a minute, which glibc does not do itself."""
     trim = find_malloc_trim()
-    while trim is not None:
-        await asyncio.sleep(_PAUSE_SECONDS)
+    if trim is None:
+        return
+    while True:
+        await asyncio.sleep(_INTERVAL_SECONDS)
         await asyncio.to_thread(trim, 0)  # malloc_trim releases the GIL, so the event loop keeps running.

@@ -76,24 +76,19 @@ def test_dashboard_shows_the_cpu_of_reported_pods_unreported_pods_and_reservatio
 def test_dashboard_row_of_a_node_without_a_report_has_no_values_instead_of_zeros() -> None:
     row = rows_of(a_fleet(reported=False))["node-a"]
 
-    assert (row.reported, row.used, row.report_age_seconds, row.fresh, row.schedulable) == (
-        None,
-        None,
-        None,
-        "NoReport",
-        "NoReport",
-    )
+    assert (row.reported, row.used, row.report_age_seconds) == (None, None, None)
+    assert (row.fresh, row.schedulable) == ("NoReport", "NoReport")
 
 
 def test_dashboard_clamps_node_quantities_that_exceed_64_bits() -> None:
     fleet = a_fleet(a_node("honest"), a_node("liar", allocatable=an_allocatable(10**30, 10**30)))
-    most = Resources(2**63 - 1, 2**63 - 1)
-    claims = a_report("uid-of-liar", 2, allocated=most, used=most, sandboxes={f"{each}.1": most for each in "abc"})
-    fleet.accept_report(claims, NOW_S)
+    huge = Resources(2**63 - 1, 2**63 - 1)
+    report = a_report("uid-of-liar", 2, allocated=huge, used=huge, sandboxes={f"{each}.1": huge for each in "abc"})
+    fleet.accept_report(report, NOW_S)
 
-    moment = json.loads(msgspec.json.encode(a_snapshot(fleet)))
+    document = json.loads(msgspec.json.encode(a_snapshot(fleet)))
 
-    honest, liar = (Row(*cells) for cells in moment["nodes"]["rows"])
+    honest, liar = (Row(*cells) for cells in document["nodes"]["rows"])
     assert honest.cpu == 8_000
     assert liar.cpu == liar.memory == liar.confirmed == 2**63 - 1
 
@@ -116,13 +111,13 @@ def test_dashboard_recomputes_node_totals_only_when_the_node_changes(monkeypatch
     fleet = a_fleet(a_node("a"), a_node("b"))
     rows = Rows()
     summed: list[str] = []
-    real = module._sums
+    real = module._cpu_totals
 
     def counted(account: Account) -> tuple[int, int, int, int | None]:
         summed.append(account.node_name)
         return real(account)
 
-    monkeypatch.setattr(module, "_sums", counted)
+    monkeypatch.setattr(module, "_cpu_totals", counted)
 
     rows.build(fleet, overcommit_percent=400, now_s=NOW_S)
     fleet.ledger.pod_observed(a_pod("new.1", node_name="b"))
@@ -142,7 +137,7 @@ def test_dashboard_drops_a_deleted_node_from_its_rows_and_its_cache() -> None:
     fleet.forget_node("uid-of-a")
 
     assert [row.name for row in rows.build(fleet, overcommit_percent=400, now_s=NOW_S)] == ["b"]
-    assert set(rows._known) == {"uid-of-b"}
+    assert set(rows._cache) == {"uid-of-b"}
 
 
 def test_dashboard_row_uses_the_overcommit_setting_of_its_node() -> None:
@@ -200,9 +195,9 @@ def test_dashboard_shows_the_candidate_nodes_and_rejection_counts_of_a_placement
     )
     decisions.add("team", "box", decision, "node-a has the lowest load")
 
-    moment = json.loads(json.dumps(a_snapshot(a_fleet(), decisions)))
+    document = json.loads(json.dumps(a_snapshot(a_fleet(), decisions)))
 
-    (placement,) = moment["placements"]
+    (placement,) = document["placements"]
     assert placement["candidates"] == [["node-a", 0.25, "8", 1, 4]]
     assert placement["rejected"] == {str(Rejection.CORDONED): 2}
     assert placement["decidedAt"] == "2026-11-30T12:00:00+00:00"
@@ -212,10 +207,10 @@ def test_dashboard_snapshot_counts_unschedulable_nodes_and_names_stale_ones() ->
     fleet = a_fleet(a_node("a"), a_node("b", cordoned=True))
     fleet.observe_node(a_node("c"))
 
-    moment = json.loads(json.dumps(a_snapshot(fleet)))
+    document = json.loads(json.dumps(a_snapshot(fleet)))
 
-    assert moment["schedulable"] == {"Schedulable": 1, "Cordoned": 1, "NoReport": 1}
-    assert moment["stale"] == {"count": 1, "names": ["c"]}
-    assert moment["totals"] == {"nodes": 3, "sandboxes": 0, "starting": 0, "waiting": 3, "queued": 2, "zombies": 0}
-    assert moment["process"]["role"] == "leading"
-    assert [flag["value"] for flag in moment["flags"]] == [flag["default"] for flag in moment["flags"]]
+    assert document["schedulable"] == {"Schedulable": 1, "Cordoned": 1, "NoReport": 1}
+    assert document["stale"] == {"count": 1, "names": ["c"]}
+    assert document["totals"] == {"nodes": 3, "sandboxes": 0, "starting": 0, "waiting": 3, "queued": 2, "zombies": 0}
+    assert document["process"]["role"] == "leading"
+    assert [flag["value"] for flag in document["flags"]] == [flag["default"] for flag in document["flags"]]

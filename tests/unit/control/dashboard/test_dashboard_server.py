@@ -11,8 +11,14 @@ import aiohttp
 import pytest
 
 from sandberth.control.dashboard import server as module
-from sandberth.control.dashboard.newest import Newest
-from sandberth.control.dashboard.server import MAX_WATCHERS, DashboardServer, is_own_host, page_text, policy_of
+from sandberth.control.dashboard.newest import SnapshotCache
+from sandberth.control.dashboard.server import (
+    MAX_WATCHERS,
+    DashboardServer,
+    content_security_policy,
+    is_own_host,
+    page_text,
+)
 from sandberth.core.errors import SandberthError
 
 Url = Callable[[str], str]
@@ -46,7 +52,7 @@ def snapshots() -> FakeSnapshots:
 @pytest.fixture
 async def server(snapshots: FakeSnapshots) -> AsyncIterator[DashboardServer]:
     server = DashboardServer(snapshots, now_s=asyncio.get_running_loop().time)
-    server._newest._interval_seconds = 0.05
+    server._snapshots._interval_seconds = 0.05
     await server.start("127.0.0.1", 0)
     yield server
     await server.stop()
@@ -72,13 +78,15 @@ async def wait_until(condition: Callable[[], bool]) -> None:
 async def test_dashboard_content_security_policy_allows_only_its_own_script_and_style(
     http: aiohttp.ClientSession, url: Url
 ) -> None:
-    async with http.get(url("/")) as answer:
-        page = await answer.text()
-        headers = answer.headers
+    async with http.get(url("/")) as response:
+        page = await response.text()
+        headers = response.headers
 
-    policy = dict(part.partition(" ")[::2] for part in headers["Content-Security-Policy"].split("; "))
+    directives = headers["Content-Security-Policy"].split("; ")
+    policy = dict(directive.split(" ", 1) for directive in directives)
     (script,) = re.findall(r"<script>(.*?)</script>", page, re.DOTALL)
-    digest = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
+    script_hash = hashlib.sha256(script.encode()).digest()
+    digest = base64.b64encode(script_hash).decode()
     assert policy["default-src"] == "'none'"
     assert policy["script-src"] == f"'sha256-{digest}'"
     assert policy["style-src"].startswith("'sha256-")
@@ -93,7 +101,7 @@ def test_dashboard_page_has_no_external_urls_or_unsafe_dom_calls() -> None:
     page = page_text()
 
     addresses = set(re.findall(r"(?:https?:)?//[a-z][\w.-]+", page)) - {"http://www.w3.org"}
-    assert not addresses, "the namespace of SVG is no address"
+    assert not addresses, "only the SVG namespace may look like a URL"
     for dangerous in (
         "innerHTML",
         "outerHTML",
@@ -105,11 +113,14 @@ def test_dashboard_page_has_no_external_urls_or_unsafe_dom_calls() -> None:
     ):
         assert dangerous not in page
     assert not re.search(r"""\son[a-z]+=["']""", page), "the policy allows no inline handlers"
-    assert not re.search(r"""\sstyle=["']""", page), "nor inline styles"
+    assert not re.search(r"""\sstyle=["']""", page), "the policy allows no inline styles"
 
 
 def test_dashboard_content_security_policy_changes_when_the_inline_script_of_the_page_changes() -> None:
-    assert policy_of("<script>a</script><style>b</style>") != policy_of("<script>c</script><style>b</style>")
+    before = content_security_policy("<script>a</script><style>b</style>")
+    after = content_security_policy("<script>c</script><style>b</style>")
+
+    assert before != after
 
 
 @pytest.mark.parametrize("method", ["HEAD", "POST", "PUT", "DELETE", "OPTIONS"])
@@ -117,8 +128,8 @@ def test_dashboard_content_security_policy_changes_when_the_inline_script_of_the
 async def test_dashboard_rejects_methods_other_than_get(
     http: aiohttp.ClientSession, url: Url, method: str, path: str
 ) -> None:
-    async with http.request(method, url(path)) as answer:
-        assert answer.status == 405
+    async with http.request(method, url(path)) as response:
+        assert response.status == 405
 
 
 @pytest.mark.parametrize(
@@ -149,10 +160,10 @@ def test_dashboard_accepts_only_localhost_an_ip_address_or_its_configured_host(
 async def test_dashboard_rejects_a_request_with_a_foreign_host_header(
     http: aiohttp.ClientSession, url: Url, snapshots: FakeSnapshots, path: str
 ) -> None:
-    async with http.get(url(path), headers={"Host": "evil.example"}) as answer:
-        text = await answer.text()
+    async with http.get(url(path), headers={"Host": "evil.example"}) as response:
+        text = await response.text()
 
-    assert answer.status == 421
+    assert response.status == 421
     assert "<html" not in text
     assert snapshots.made == 0
 
@@ -161,10 +172,10 @@ async def test_dashboard_rejects_cross_site_requests_for_its_event_stream(
     http: aiohttp.ClientSession, url: Url
 ) -> None:
     for site in ("cross-site", "same-site"):
-        async with http.get(url("/events"), headers={"Sec-Fetch-Site": site}) as answer:
-            assert answer.status == 403
-    async with http.get(url("/"), headers={"Sec-Fetch-Site": "cross-site"}) as answer:
-        assert answer.status == 200, "a link may lead here"
+        async with http.get(url("/events"), headers={"Sec-Fetch-Site": site}) as response:
+            assert response.status == 403
+    async with http.get(url("/"), headers={"Sec-Fetch-Site": "cross-site"}) as response:
+        assert response.status == 200, "a link may lead here"
 
 
 @pytest.mark.slow
@@ -172,7 +183,7 @@ async def test_dashboard_computes_snapshots_only_for_connected_viewers_and_share
     http: aiohttp.ClientSession, url: Url, server: DashboardServer, snapshots: FakeSnapshots
 ) -> None:
     clock = Clock()
-    server._newest = Newest(snapshots, clock)
+    server._snapshots = SnapshotCache(snapshots, clock)
     async with http.get(url("/")):
         pass
     before = snapshots.made
@@ -205,16 +216,16 @@ async def test_dashboard_rejects_viewers_over_the_limit_until_others_disconnect(
             assert refused.status == 503
     await wait_until(lambda: server.watchers == 0)
 
-    async with http.get(url("/events")) as answer:
-        assert answer.status == 200
+    async with http.get(url("/events")) as response:
+        assert response.status == 200
 
 
 async def test_dashboard_server_stops_counting_a_disconnected_browser_without_waiting_for_the_next_update(
     http: aiohttp.ClientSession, url: Url, server: DashboardServer, snapshots: FakeSnapshots
 ) -> None:
-    server._newest = Newest(snapshots, Clock(), interval_seconds=3_600)
-    async with http.get(url("/events")) as answer:
-        await answer.content.readline()
+    server._snapshots = SnapshotCache(snapshots, Clock(), interval_seconds=3_600)
+    async with http.get(url("/events")) as response:
+        await response.content.readline()
         assert server.watchers == 1
 
     await wait_until(lambda: server.watchers == 0)
@@ -228,14 +239,14 @@ async def test_dashboard_drops_a_viewer_that_stops_reading_without_blocking_othe
     snapshots: FakeSnapshots,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "_SLOW_SECONDS", 2.0)
+    monkeypatch.setattr(module, "_WRITE_TIMEOUT_SECONDS", 2.0)
     # The dashboard snapshot exceeds the socket buffers, so the server's write blocks if the client does not read.
     snapshots.tail = b"x" * 16_000_000
     _, writer = await asyncio.open_connection("127.0.0.1", server.port)
     writer.write(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
     await wait_until(lambda: snapshots.made > 0)
     # Raise the dashboard's write timeout, so that a slow machine does not disconnect the client that keeps reading.
-    monkeypatch.setattr(module, "_SLOW_SECONDS", 10.0)
+    monkeypatch.setattr(module, "_WRITE_TIMEOUT_SECONDS", 10.0)
 
     async with http.get(url("/events")) as other:
         together = server.watchers
@@ -260,8 +271,8 @@ async def test_dashboard_server_stops_while_a_viewer_is_connected(
 ) -> None:
     server = DashboardServer(snapshots, now_s=asyncio.get_running_loop().time)
     await server.start("127.0.0.1", 0)
-    async with http.get(f"http://127.0.0.1:{server.port}/events") as answer:
-        await answer.content.readline()
+    async with http.get(f"http://127.0.0.1:{server.port}/events") as response:
+        await response.content.readline()
 
         async with asyncio.timeout(30):
             await server.stop()

@@ -29,7 +29,7 @@ def test_scheduler_extender_remembers_the_latest_decision_for_a_pod_that_it_scor
 
 
 def test_scheduler_extender_forgets_its_oldest_decision_when_its_history_is_full(monkeypatch):
-    monkeypatch.setattr(history_module, "_KEPT", 2)
+    monkeypatch.setattr(history_module, "_MAX_DECISIONS", 2)
     history = History()
     uids = ["first", "second", "third"]
 

@@ -47,12 +47,16 @@ class Cluster:
         self.scorer = Scorer(self.state, ScoreSettings())
 
     def ask(self, pod, nodes="ab"):
-        scores = json.loads(self.scorer.recommend(decode_request(body(pod, nodes)))[1])
+        """Return the scores that are not 0. Each letter of `nodes` is the name of a node."""
+        request = decode_request(body(pod, nodes))
+        _, response = self.scorer.recommend(request)
+        scores = json.loads(response)
         assert [each["Host"] for each in scores] == list(nodes)
         return {each["Host"]: each["Score"] for each in scores if each["Score"]}
 
-    def show(self, pod, **how):
-        self.state.stores.pods.observe(self.scorer.decode_pod(json.dumps(pod).encode()), **how)
+    def show(self, pod, *, deleted=False):
+        facts = self.scorer.decode_pod(json.dumps(pod).encode())
+        self.state.stores.pods.observe(facts, deleted=deleted)
 
     def counted(self):
         verify_sums(self.state.ledger)
@@ -121,9 +125,9 @@ def test_scheduler_extender_stops_counting_pods_that_failed_to_bind_or_never_app
 
 
 def test_scheduler_extender_scores_only_known_nodes_and_only_for_pods_of_the_sandberth_scheduler(cluster):
-    assert (
-        cluster.ask(a_pod(schedulerName="default-scheduler")) == cluster.ask(a_pod(), "xy") == cluster.counted() == {}
-    )
+    assert cluster.ask(a_pod(schedulerName="default-scheduler")) == {}
+    assert cluster.ask(a_pod(), "xy") == {}
+    assert cluster.counted() == {}
     assert cluster.ask(a_pod(), "ax") == {"a": 10}
     assert cluster.ask(a_pod(topologySpreadConstraints=[{"whenUnsatisfiable": "ScheduleAnyway"}]), "ax") == {"a": 1}
 
@@ -154,15 +158,18 @@ def test_scheduler_extender_scores_or_rejects_corrupt_requests_without_crashing(
     pieces = [b"", b"-", b"9" * 400, b"null", b"[]", b"{}", b'"', b"\xff", b"\\ud800", b"e999"]
 
     for _ in range(5_000):
-        at = rng.randrange(len(valid))
+        cut_start = rng.randrange(len(valid))
+        replacement = rng.choice(pieces)
+        cut_end = cut_start + rng.randrange(4)
+        corrupt = valid[:cut_start] + replacement + valid[cut_end:]
         with suppress(InvalidRequestError):
-            cluster.scorer.recommend(decode_request(valid[:at] + rng.choice(pieces) + valid[at + rng.randrange(4) :]))
+            cluster.scorer.recommend(decode_request(corrupt))
 
     assert all(amount > 0 for amount in cluster.counted().values())
 
 
 @pytest.mark.parametrize(
-    ("content", "status", "words"),
+    ("content", "status", "expected_text"),
     [
         (body(a_pod()), 200, '"Score":10'),
         (b"{", 400, "must be JSON"),
@@ -175,16 +182,17 @@ def test_scheduler_extender_scores_or_rejects_corrupt_requests_without_crashing(
     ],
     ids=["valid", "cut", "deep", "whole-nodes", "no-uid", "affinity", "many-nodes", "huge"],
 )
-async def test_scheduler_extender_endpoint_explains_why_a_request_is_invalid(cluster, content, status, words):
+async def test_scheduler_extender_endpoint_explains_why_a_request_is_invalid(cluster, content, status, expected_text):
     async def huge():
         yield b" " * (MAX_REQUEST_BYTES + 1)
 
     server = ExtenderServer(cluster.scorer, lambda: True, Metric("requests", "", ["outcome"], registry=None))
-    url = f"http://127.0.0.1:{await server.start('127.0.0.1', 0)}/prioritize"
+    port = await server.start("127.0.0.1", 0)
+    url = f"http://127.0.0.1:{port}/prioritize"
     try:
         async with aiohttp.ClientSession() as session, session.post(url, data=content or huge()) as response:
             assert response.status == status
-            assert words in await response.text()
+            assert expected_text in await response.text()
     finally:
         await server.stop()
 

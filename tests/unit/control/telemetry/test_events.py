@@ -8,7 +8,7 @@ import pytest
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.nodes.events import report_zombies
 from sandberth.control.sandboxes.events import REPORT_AFTER_SECONDS, report_long_waits
-from sandberth.control.telemetry.events import AGAIN_SECONDS, BURST, SECONDS_EACH, About, Events
+from sandberth.control.telemetry.events import BURST, MIN_RESEND_SECONDS, REFILL_SECONDS, About, Events
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.placement.fleet import Node
 from sandberth.kube.api.errors import ApiError
@@ -23,11 +23,11 @@ class EventApi:
         self.events: dict[str, dict[str, Any]] = {}
         self.log: list[str] = []
         self.error: ApiError | None = None
-        self.meanwhile: Callable[[], None] = lambda: None
+        self.during_request: Callable[[], None] = lambda: None
 
     async def create_event(self, namespace: str, body: dict[str, Any]) -> None:
         self.log.append("create")
-        self.meanwhile()
+        self.during_request()
         if self.error is not None:
             raise self.error
         assert body["metadata"]["namespace"] == namespace
@@ -38,7 +38,7 @@ class EventApi:
 
     async def patch_event(self, _: str, name: str, patch: dict[str, Any]) -> dict[str, Any]:
         self.log.append("patch")
-        self.meanwhile()
+        self.during_request()
         if name not in self.events:
             raise ApiError(404, "NotFound", "it has expired")
         self.events[name] |= patch
@@ -105,7 +105,7 @@ async def test_kubernetes_event_that_repeats_after_the_minimum_resend_interval_i
     recorder.record()
     await recorder.post()
     recorder.record()
-    recorder.now_s += AGAIN_SECONDS
+    recorder.now_s += MIN_RESEND_SECONDS
     recorder.record(message="still no room")
 
     assert await recorder.post() == ["patch"]
@@ -116,11 +116,11 @@ async def test_kubernetes_event_that_repeats_after_the_minimum_resend_interval_i
 
 async def test_event_repeated_while_it_is_being_sent_causes_no_extra_request() -> None:
     recorder = Recorder()
-    recorder.api.meanwhile = recorder.record
+    recorder.api.during_request = recorder.record
     recorder.record()
 
     first = [await recorder.post(), await recorder.post()]
-    recorder.now_s += AGAIN_SECONDS
+    recorder.now_s += MIN_RESEND_SECONDS
     recorder.record()
     again = [await recorder.post(), await recorder.post()]
 
@@ -134,7 +134,7 @@ async def test_repeated_kubernetes_event_is_created_again_if_the_api_server_has_
     recorder.record()
     await recorder.post()
     recorder.api.events.clear()
-    recorder.now_s += AGAIN_SECONDS
+    recorder.now_s += MIN_RESEND_SECONDS
     recorder.record()
 
     assert await recorder.post() == ["patch", "create"]
@@ -157,7 +157,7 @@ async def test_kubernetes_events_over_the_rate_limit_are_dropped_and_the_next_ev
     recorder.record("other", reason="PodLost")
 
     assert len(await recorder.post()) == BURST + 1, "one reason does not silence another"
-    recorder.now_s += SECONDS_EACH
+    recorder.now_s += REFILL_SECONDS
     recorder.record("next")
     await recorder.post()
 
@@ -169,7 +169,7 @@ async def test_kubernetes_events_over_the_rate_limit_are_dropped_and_the_next_ev
 async def test_event_recorder_remembers_a_bounded_number_of_events() -> None:
     recorder = Recorder()
     for number in range(3000):
-        recorder.now_s += SECONDS_EACH
+        recorder.now_s += REFILL_SECONDS
         recorder.record(f"box-{number}")
         await recorder.post()
     for number in range(500):
@@ -227,7 +227,7 @@ async def test_new_leader_updates_the_message_and_count_of_a_kubernetes_event_th
     first = await other.post()
     (event,) = one.api.events.values()
     message = event["message"]
-    other.now_s += AGAIN_SECONDS
+    other.now_s += MIN_RESEND_SECONDS
     other.record(message="no room at all")
     await other.post()
 
@@ -268,7 +268,7 @@ async def test_every_node_with_zombies_eventually_gets_exactly_one_event() -> No
             report_zombies(harness.state, node)
     await harness.state.events.post(cast("Any", api), harness.state.metrics, harness.now_s)
     early = len(api.events)
-    harness.now_s += 3 * SECONDS_EACH
+    harness.now_s += 3 * REFILL_SECONDS
     for node in nodes:
         report_zombies(harness.state, node)
     await harness.state.events.post(cast("Any", api), harness.state.metrics, harness.now_s)
@@ -352,8 +352,8 @@ async def test_many_long_pending_sandboxes_all_get_events_within_the_rate_limit(
 
     assert len(await pending.reported()) == BURST
     assert len(await pending.reported()) == BURST, "not before time has passed"
-    pending.harness.now_s += 3 * SECONDS_EACH
+    pending.harness.now_s += 3 * REFILL_SECONDS
     assert sorted(await pending.reported()) == sorted(names)
-    assert pending.harness.state.metrics.registry.get_sample_value(
-        "sandberth_events_total", {"reason": "NoEligibleNode", "outcome": "left-out"}
-    ) in {None, 0.0}
+    registry = pending.harness.state.metrics.registry
+    dropped = registry.get_sample_value("sandberth_events_total", {"reason": "NoEligibleNode", "outcome": "left-out"})
+    assert dropped in {None, 0.0}

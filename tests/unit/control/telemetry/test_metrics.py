@@ -43,8 +43,12 @@ def scrape(operator: Operator) -> str:
 
 def documented() -> dict[str, set[str]]:
     rows = [line for line in PAGE.read_text().splitlines() if line.startswith("| `")]
-    found = [item for row in rows for item in re.findall(r"`([a-z_]+)(?:\{([a-z,]+)\})?`", row.split("|")[1])]
-    return {name: set(labels.split(",")) - {""} for name, labels in found}
+    labels_by_name = {}
+    for row in rows:
+        first_cell = row.split("|")[1]
+        for name, labels in re.findall(r"`([a-z_]+)(?:\{([a-z,]+)\})?`", first_cell):
+            labels_by_name[name] = set(labels.split(",")) if labels else set()
+    return labels_by_name
 
 
 async def test_metrics_docs_list_exactly_the_exported_metrics_and_labels(operator: Operator) -> None:
@@ -168,7 +172,9 @@ async def test_placement_metrics_count_outcomes_and_rejected_nodes(operator: Ope
 # --- Sandboxes ---
 
 
-def seen(uid: str = "1", version: int = 1, *, phase: Any = None, reason: Any = None, **status: Any) -> CachedSandbox:
+def a_cached_sandbox(
+    uid: str = "1", version: int = 1, *, phase: Any = None, reason: Any = None, **status: Any
+) -> CachedSandbox:
     conditions = [] if reason is None else [{"type": "Placed", "status": "False", "reason": reason}]
     stored = {"phase": phase, "conditions": conditions, **status} if phase is not None else {}
     metadata = {"uid": uid, "namespace": "team", "name": uid, "resourceVersion": str(version)}
@@ -189,41 +195,43 @@ def seen(uid: str = "1", version: int = 1, *, phase: Any = None, reason: Any = N
 def test_unexpected_phases_and_reasons_map_to_a_fixed_set_of_metric_labels(
     stored: dict[str, Any], phase: str, waits_for: str
 ) -> None:
-    sandbox = seen(**stored)
+    sandbox = a_cached_sandbox(**stored)
 
     assert (sandbox.phase, sandbox.waits_for) == (phase, waits_for)
 
 
 @pytest.mark.parametrize("conditions", [None, "x", [None], [{"type": "Placed"}], {"type": "Placed"}])
 def test_sandbox_with_malformed_conditions_is_still_readable(conditions: Any) -> None:
-    assert seen(phase="Pending", conditions=conditions).phase == "Pending"
+    assert a_cached_sandbox(phase="Pending", conditions=conditions).phase == "Pending"
 
 
 def test_phase_counts_follow_sandbox_creation_update_and_deletion() -> None:
     phase_counts = PhaseCounts(lambda: 0.0)
-    new = seen()
-    running = seen(version=2, phase="Running")
-    other = seen("2", phase="Running")
+    new = a_cached_sandbox()
+    running = a_cached_sandbox(version=2, phase="Running")
+    other = a_cached_sandbox("2", phase="Running")
 
     phase_counts.apply(None, new)
     phase_counts.apply(new, running)
     phase_counts.apply(None, other)
     phase_counts.apply(running, None)
 
-    assert +phase_counts.phases == {"Running": 1}
+    nonzero = {phase: count for phase, count in phase_counts.phases.items() if count > 0}
+    assert nonzero == {"Running": 1}
 
 
 def test_longest_wait_metric_follows_the_oldest_sandbox_that_is_still_pending() -> None:
     now_s = 0.0
     phase_counts = PhaseCounts(lambda: now_s)
-    first, second = (seen(uid, phase="Pending", reason="NoEligibleNode") for uid in ("1", "2"))
+    first = a_cached_sandbox("1", phase="Pending", reason="NoEligibleNode")
+    second = a_cached_sandbox("2", phase="Pending", reason="NoEligibleNode")
     phase_counts.apply(None, first)
     now_s = 10.0
     phase_counts.apply(None, second)
     now_s = 30.0
 
     both = list(phase_counts.waiting())
-    phase_counts.apply(first, seen("1", 2, phase="Running"))
+    phase_counts.apply(first, a_cached_sandbox("1", 2, phase="Running"))
     one = list(phase_counts.waiting())
     phase_counts.apply(second, None)
 
@@ -235,14 +243,14 @@ def test_longest_wait_metric_follows_the_oldest_sandbox_that_is_still_pending() 
 def test_wait_time_metric_of_a_pending_sandbox_is_reset_only_when_its_reason_for_waiting_changes() -> None:
     now_s = 0.0
     phase_counts = PhaseCounts(lambda: now_s)
-    before = seen(phase="Pending", reason="NoEligibleNode")
+    before = a_cached_sandbox(phase="Pending", reason="NoEligibleNode")
     phase_counts.apply(None, before)
     now_s = 10.0
-    again = seen(version=2, phase="Pending", reason="NoEligibleNode")
+    again = a_cached_sandbox(version=2, phase="Pending", reason="NoEligibleNode")
     phase_counts.apply(before, again)
     same = list(phase_counts.waiting())
 
-    phase_counts.apply(again, seen(version=3, phase="Pending", reason="QuotaExceeded"))
+    phase_counts.apply(again, a_cached_sandbox(version=3, phase="Pending", reason="QuotaExceeded"))
 
     now_s = 30.0
 
@@ -251,12 +259,12 @@ def test_wait_time_metric_of_a_pending_sandbox_is_reset_only_when_its_reason_for
 
 
 def test_sandbox_lifetime_metric_counts_from_the_start_time_in_its_status() -> None:
-    sandbox = seen(phase="Running", startedAt="1970-01-01T00:01:40Z")
+    sandbox = a_cached_sandbox(phase="Running", startedAt="1970-01-01T00:01:40Z")
 
     assert lived_seconds(sandbox, 160.0) == 60.0
     assert lived_seconds(sandbox, 90.0) == 0.0, "another clock may be ahead of ours"
-    assert lived_seconds(seen(phase="Running"), 160.0) is None
-    assert lived_seconds(seen(phase="Running", startedAt="soon"), 160.0) is None
+    assert lived_seconds(a_cached_sandbox(phase="Running"), 160.0) is None
+    assert lived_seconds(a_cached_sandbox(phase="Running", startedAt="soon"), 160.0) is None
 
 
 # --- API request metrics ---

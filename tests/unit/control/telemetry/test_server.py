@@ -23,9 +23,9 @@ class SlowMetrics:
 
 
 async def scrape(http: aiohttp.ClientSession, server: Server) -> str:
-    async with http.get(f"http://127.0.0.1:{server.port}/metrics") as answer:
-        answer.raise_for_status()
-        return await answer.text()
+    async with http.get(f"http://127.0.0.1:{server.port}/metrics") as response:
+        response.raise_for_status()
+        return await response.text()
 
 
 @pytest.fixture
@@ -88,16 +88,16 @@ async def test_large_metrics_response_arrives_complete() -> None:
     server = Server(alive=lambda: None, ready=lambda: None, exposition=text.encode)
     await server.start("127.0.0.1", 0)
     async with aiohttp.ClientSession() as http:
-        answers = [await scrape(http, server) for _ in range(2)]
+        responses = [await scrape(http, server) for _ in range(2)]
     await server.stop()
 
-    assert answers == [text, text]
+    assert responses == [text, text]
 
 
 async def test_metrics_server_disconnects_a_scraper_that_stops_reading(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_RESPONSE_SECONDS", 0.1)
-    more_than_the_kernel_takes = b"x" * 16_000_000
-    server = Server(alive=lambda: None, ready=lambda: None, exposition=lambda: more_than_the_kernel_takes)
+    larger_than_socket_buffers = b"x" * 16_000_000
+    server = Server(alive=lambda: None, ready=lambda: None, exposition=lambda: larger_than_socket_buffers)
     await server.start("127.0.0.1", 0)
     _, writer = await asyncio.open_connection("127.0.0.1", server.port)
     await wait_until(lambda: connections(server) == 1)
