@@ -13,10 +13,13 @@ from sandberth.kube.resources.podexits import final_exits
 from sandberth.kube.resources.podmodel import (
     Condition,
     ContainerSpec,
+    ContainerStatus,
     Metadata,
     OwnerReference,
     Pod,
     PodSpec,
+    PodStatus,
+    Quantities,
 )
 from sandberth.kube.resources.podrequests import nominal_of, pod_limits, pod_requests
 from sandberth.kube.resources.pods import TERMINAL_PHASES, Claimed, PodFacts, Unbound, Warm
@@ -25,24 +28,23 @@ from sandberth.kube.resources.podstatus import (
     container_exits,
     finished_at,
     first_failed,
+    first_start_failure,
     first_waiting,
     hides_rejection,
     shows_run,
-    start_failure,
     started_at,
 )
 from sandberth.kube.resources.podterms import anti_affinity_terms, full_node_term
 
+_POD_DECODER: Final = msgspec.json.Decoder(Pod)
 _NO_KEYS: Final[frozenset[str]] = frozenset()
+_MAX_GENERATION_DIGITS: Final = 19  # A generation is a 64-bit integer.
 # Placement considers at most this many images of one Pod, so that a Pod with many containers cannot slow it down.
 _MAX_IMAGES: Final = 16
 _EARLIER_ROOT_CAPABILITIES: Final[dict[str, Any]] = {
     "add": ["CHOWN", "DAC_OVERRIDE", "FOWNER", "SETGID", "SETUID"],
     "drop": ["ALL"],
 }
-
-
-_POD_DECODER = msgspec.json.Decoder(Pod)
 
 
 def decode_pod(content: bytes) -> PodFacts:
@@ -61,146 +63,229 @@ def spec_images(spec: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def pod_facts(pod: Pod) -> PodFacts:
+    """Reduce a Pod to the fields that the cache keeps. This runs for every Pod event, so it must stay fast."""
     metadata = pod.metadata
     spec = pod.spec
     status = pod.status
+    labels = metadata.labels or {}
     annotations = metadata.annotations or {}
-    controller_uid, warm, claimed = _controller(metadata, spec)
-    main = status.container_statuses or []
-    every = [*(status.init_container_statuses or []), *main]
-    waiting = first_waiting(every)
-    failed_name, failed = first_failed(every, spec)
-    requests = pod_requests(spec, status)
     conditions = {condition.type: condition for condition in status.conditions or ()}
+
+    # 1. Does the Pod belong to a pool, to a Sandbox, or to neither?
+    controller = _controller(metadata)
+    warm = None
+    claimed = None
+    sandbox_uid = None
+    if controller is not None and controller.kind == names.SANDBOXPOOL_KIND:
+        warm = _warm(controller, metadata, spec)
+    elif controller is not None:
+        claimed = _claimed(controller, metadata)
+        sandbox_uid = controller.uid
+
+    # 2. What does it request?
+    requests = pod_requests(spec, status)
+    nominal = requests.size if controller is None else nominal_of(annotations, requests.size)
+
+    # 3. Which node is it on, or meant for?
+    bound_node = spec.node_name or ""
+    nominated_node = status.nominated_node_name
+    chosen_node = nominated_node if controller is None else annotations.get(names.NODE_NAME_ANNOTATION, "")
+    is_bound_elsewhere = bool(bound_node and chosen_node) and bound_node != chosen_node
+    is_nominated_elsewhere = not bound_node and nominated_node != chosen_node
+    scheduled = conditions.get("PodScheduled")
+
+    # 4. How far have its containers come?
+    main = status.container_statuses or []
+    init = status.init_container_statuses or []
+    containers = init + main
+    waiting = first_waiting(containers)
+    main_ran = _main_ran(status)
     ready = conditions.get("Ready")
-    disruption = conditions.get("DisruptionTarget")
-    if disruption is not None and disruption.status != "True":
-        disruption = None
-    owner_uid = None if warm else controller_uid
-    bound_to = spec.node_name or ""
-    chosen = status.nominated_node_name if controller_uid is None else annotations.get(names.NODE_NAME_ANNOTATION, "")
-    exits = () if status.phase in TERMINAL_PHASES else container_exits(main)
-    is_bound_elsewhere = bool(bound_to and chosen and bound_to != chosen)
-    main_ran = any(map(shows_run, main)) if main else status.phase in {"Running", "Succeeded"}
+
+    # 5. Has it ended, and why?
+    is_terminal = status.phase in TERMINAL_PHASES
+    failed_name, failed = first_failed(containers, spec)
+    disruption, disruption_message = _disruption(conditions.get("DisruptionTarget"))
     reason = status.reason
     message = status.message
     if hides_rejection(status):
         reason, message = HIDDEN_REJECTION
+
     return PodFacts(
+        # Metadata
         uid=metadata.uid,
         name=metadata.name,
         namespace=sys.intern(metadata.namespace),
         resource_version=int(metadata.resource_version),
-        node_name=sys.intern(bound_to or chosen),
-        node_uid="" if is_bound_elsewhere else sys.intern(annotations.get(names.NODE_UID_ANNOTATION, "")),
-        attempt_id=_attempt_id(controller_uid, metadata.labels or {}),
-        owner_uid=owner_uid,
+        created_at=metadata.creation_timestamp or "",
+        deleting=metadata.deletion_timestamp is not None,
+        # Its Sandbox or pool
+        owner_uid=sandbox_uid,
+        attempt_id=None if controller is None else _attempt_id(controller.uid, labels),
+        generation=_generation(annotations),
+        spec_digest=annotations.get(names.SPEC_ANNOTATION, ""),
         warm=warm,
         claimed=claimed,
-        unbound=None if bound_to or controller_uid is None else _unbound(pod, conditions.get("PodScheduled")),
-        nominal=requests.size if controller_uid is None else nominal_of(annotations, requests.size),
-        generation=_whole_number(annotations.get(names.GENERATION_ANNOTATION)),
-        spec_digest=annotations.get(names.SPEC_ANNOTATION, ""),
+        is_ownerless_warm=not metadata.owner_references and _has_warm_labels(labels),
+        # Its node
+        node_name=sys.intern(bound_node or chosen_node),
+        node_uid="" if is_bound_elsewhere else sys.intern(annotations.get(names.NODE_UID_ANNOTATION, "")),
+        bound=bool(bound_node),
+        unbound=None if bound_node or controller is None else _unbound(pod, scheduled),
+        unschedulable=None if bound_node else _unschedulable(scheduled),
+        is_preempting=not bound_node and bool(nominated_node),
+        nominated_node=nominated_node if is_nominated_elsewhere else "",
+        # What placement needs
         requests=requests,
-        phase=sys.intern(status.phase),
-        deleting=metadata.deletion_timestamp is not None,
-        created_at=metadata.creation_timestamp or "",
-        pod_ip=status.pod_ip,
-        ready=ready is not None and ready.status == "True",
-        reason=reason,
-        message=message,
-        started_at=started_at(main) or (status.start_time if status.phase != "Pending" else None),
-        finished_at=finished_at(main) if status.phase in TERMINAL_PHASES else None,
-        restarts=sum(container.restart_count for container in every),
-        waiting_reason=waiting.reason if waiting else "",
-        waiting_message=waiting.message if waiting else "",
-        ran=main_ran or any(map(shows_run, status.init_container_statuses or ())),
-        main_ran=main_ran,
-        exit_code=failed.exit_code if failed else None,
-        exit_reason=failed.reason if failed else "",
-        exit_message=failed.message if failed else "",
-        disruption=None if disruption is None else disruption.reason or "",
-        disruption_message="" if disruption is None else disruption.message or "",
-        limits_disk=status.phase == "Succeeded" and _limits_disk(spec),
-        exit_container=failed_name if len(every) > 1 else "",
-        bound=bool(bound_to),
-        ended=", ".join(f"{name} ended with exit code {how.exit_code}" for name, how in exits),
-        exits=() if owner_uid is None else final_exits(pod, is_disrupted=disruption is not None),
-        start_failure=next(filter(None, map(start_failure, every)), ""),
-        start_hash=0 if spec.host_network else _start_hash(spec),
-        unschedulable=None if bound_to else _unschedulable(conditions.get("PodScheduled")),
+        nominal=nominal,
         images=_images(spec),
         priority=spec.priority or 0,
         repelled_keys=_repelled_keys(spec),
-        marks_full_node=names.NODE_FULL_LABEL in (metadata.labels or {}),
+        marks_full_node=names.NODE_FULL_LABEL in labels,
         full_node_term=full_node_term(spec.affinity, metadata.namespace) if spec.affinity else None,
         by_extender=spec.scheduler_name == names.SCHEDULER_NAME,
-        is_ownerless_warm=not metadata.owner_references
-        and {names.POOL_LABEL, names.WARM_LABEL} <= (metadata.labels or {}).keys(),
-        network=network_of(metadata.labels or {}),
-        ip_versions=() if spec.host_network else tuple(6 if ":" in each.ip else 4 for each in status.pod_ips or ()),
-        is_preempting=not bound_to and bool(status.nominated_node_name),
-        nominated_node="" if bound_to or status.nominated_node_name == chosen else status.nominated_node_name,
+        # Its network
+        network=network_of(labels),
+        pod_ip=status.pod_ip,
+        ip_versions=() if spec.host_network else _ip_versions(status),
+        # Its start and run
+        phase=sys.intern(status.phase),
+        ready=ready is not None and ready.status == "True",
+        waiting_reason=waiting.reason if waiting else "",
+        waiting_message=waiting.message if waiting else "",
+        start_failure=first_start_failure(containers),
+        start_hash=0 if spec.host_network else _start_hash(spec),
+        started_at=_start_time(status),
+        ran=main_ran or any(map(shows_run, init)),
+        main_ran=main_ran,
+        restarts=sum(container.restart_count for container in containers),
+        # Its end
+        reason=reason,
+        message=message,
+        finished_at=finished_at(main) if is_terminal else None,
+        exit_code=failed.exit_code if failed else None,
+        exit_reason=failed.reason if failed else "",
+        exit_message=failed.message if failed else "",
+        exit_container=failed_name if len(containers) > 1 else "",
+        ended="" if is_terminal else _describe_exits(main),
+        exits=() if sandbox_uid is None else final_exits(pod, is_disrupted=disruption is not None),
+        disruption=disruption,
+        disruption_message=disruption_message,
+        limits_disk=status.phase == "Succeeded" and _limits_disk(spec),
     )
 
 
-def _unbound(pod: Pod, scheduled: Condition | None) -> Unbound | None:
-    metadata = pod.metadata
-    spec = pod.spec
-    has_ended = metadata.deletion_timestamp is not None or pod.status.phase in TERMINAL_PHASES
-    if spec.scheduler_name != names.UNBOUND_SCHEDULER_NAME or has_ended:
+# --- the Pod's Sandbox or pool ---
+
+
+def _controller(metadata: Metadata) -> OwnerReference | None:
+    """Return the Sandbox or pool that controls a Pod."""
+    owner = next((reference for reference in metadata.owner_references or () if reference.controller), None)
+    if owner is None:
         return None
-    rules = {"nodeSelector": spec.node_selector, "affinity": spec.affinity, "tolerations": spec.tolerations}
-    return Unbound(
-        node_rules={**rules, "os": spec.os},
-        gates=tuple(gate["name"] for gate in spec.scheduling_gates or ()),
-        source=(metadata.annotations or {}).get(names.SOURCE_ANNOTATION, ""),
-        asks_for_node=scheduled is not None and scheduled.reason == "Unschedulable",
-    )
+    api_group, _, _ = owner.api_version.partition("/")
+    if api_group != names.GROUP:
+        return None
+    if owner.kind == names.SANDBOXPOOL_KIND:
+        return owner
+    if owner.kind != names.SANDBOX_KIND:
+        return None
+    # A Pod that started cold has its Sandbox's name. If it has another name and was not claimed, somebody has copied
+    # the Pod along with its owner reference, and the copy must not count as the Sandbox's Pod.
+    return owner if owner.name == metadata.name or _is_claimed(metadata) else None
 
 
-def _limits_disk(spec: PodSpec) -> bool:
-    resources = (each.resources for each in (*spec.containers, *(spec.init_containers or ())))
-    return any(each is not None and "ephemeral-storage" in (each.limits or ()) for each in resources)
+def _is_claimed(metadata: Metadata) -> bool:
+    annotations = metadata.annotations or {}
+    return annotations.get(names.CLAIMED_ANNOTATION) == metadata.uid
 
 
-def _repelled_keys(spec: PodSpec) -> frozenset[str]:
-    terms = anti_affinity_terms(spec.affinity, "", {}) if spec.affinity else []
-    return _NO_KEYS.union(*(term.label_keys for term in terms)) if terms else _NO_KEYS
-
-
-def _warm(owner: OwnerReference, metadata: Metadata, spec: PodSpec) -> Warm:
+def _claimed(sandbox: OwnerReference, metadata: Metadata) -> Claimed | None:
+    if not _is_claimed(metadata):
+        return None
     labels = metadata.labels or {}
     annotations = metadata.annotations or {}
-    containers = [
-        (each.name, each.image, _with_current_capabilities(each.security_context))
-        for each in (*spec.containers, *(spec.init_containers or ()))
-    ]
-    identity = (containers, spec.security_context, spec.service_account_name, spec.runtime_class_name, spec.priority)
+    return Claimed(
+        sandbox_name=sandbox.name,
+        pool_name=labels.get(names.POOL_LABEL, ""),
+        needs_resync=names.RESYNC_ANNOTATION in annotations,
+        at=annotations.get(names.CLAIMED_AT_ANNOTATION),
+    )
+
+
+def _warm(pool: OwnerReference, metadata: Metadata, spec: PodSpec) -> Warm:
+    labels = metadata.labels or {}
+    annotations = metadata.annotations or {}
     main_context = spec.containers[0].security_context if spec.containers else None
     return Warm(
-        pool_uid=owner.uid,
-        pool_name=owner.name,
+        pool_uid=pool.uid,
+        pool_name=pool.name,
         digest=labels.get(names.WARM_LABEL, ""),
         on_claim=names.PROGRAM_ANNOTATION in annotations,
         limits=pod_limits(spec),
-        identity=hash(msgspec.json.encode((identity, network_of(labels)), order="sorted")),
+        identity=_identity_hash(spec, labels),
         is_non_root=isinstance(main_context, dict) and main_context.get("runAsUser") == names.NON_ROOT_USER,
         priority_class=spec.priority_class_name or "",
         restarted_at=annotations.get(names.RESTARTED_ANNOTATION, ""),
     )
 
 
+def _identity_hash(spec: PodSpec, labels: Mapping[str, str]) -> int:
+    containers = [
+        (container.name, container.image, _with_current_capabilities(container.security_context))
+        for container in _all_containers(spec)
+    ]
+    fields = (containers, spec.security_context, spec.service_account_name, spec.runtime_class_name, spec.priority)
+    return _hash_json((fields, network_of(labels)))
+
+
 def _with_current_capabilities(context: Any) -> Any:
     """Treat root's capabilities in earlier releases as today's, so that warm Pods stay usable after an upgrade."""
-    if isinstance(context, dict) and context.get("capabilities") == _EARLIER_ROOT_CAPABILITIES:
-        return context | {"capabilities": _EARLIER_ROOT_CAPABILITIES | {"add": names.ROOT_CAPABILITIES}}
-    return context
+    if not isinstance(context, dict) or context.get("capabilities") != _EARLIER_ROOT_CAPABILITIES:
+        return context
+    capabilities = _EARLIER_ROOT_CAPABILITIES | {"add": names.ROOT_CAPABILITIES}
+    return context | {"capabilities": capabilities}
 
 
-def _images(spec: PodSpec) -> tuple[str, ...]:
-    containers = (*spec.containers, *(spec.init_containers or ()))
-    return full_names([container.image for container in containers[:_MAX_IMAGES]])
+def _has_warm_labels(labels: Mapping[str, str]) -> bool:
+    return names.POOL_LABEL in labels and names.WARM_LABEL in labels
+
+
+def _attempt_id(owner_uid: str, labels: Mapping[str, str]) -> str | None:
+    # Any Pod author can set the attempt label, so accept it only if it starts with the UID of the Pod's owner.
+    attempt_id = labels.get(names.ATTEMPT_LABEL, "")
+    if owner_uid and attempt_id.startswith(f"{owner_uid}."):
+        return attempt_id
+    return None
+
+
+def _generation(annotations: Mapping[str, str]) -> int | None:
+    text = annotations.get(names.GENERATION_ANNOTATION)
+    if not text or len(text) > _MAX_GENERATION_DIGITS:
+        return None
+    return int(text) if text.isascii() and text.isdecimal() else None
+
+
+# --- scheduling ---
+
+
+def _unbound(pod: Pod, scheduled: Condition | None) -> Unbound | None:
+    spec = pod.spec
+    has_ended = pod.metadata.deletion_timestamp is not None or pod.status.phase in TERMINAL_PHASES
+    if spec.scheduler_name != names.UNBOUND_SCHEDULER_NAME or has_ended:
+        return None
+    annotations = pod.metadata.annotations or {}
+    return Unbound(
+        node_rules={
+            "nodeSelector": spec.node_selector,
+            "affinity": spec.affinity,
+            "tolerations": spec.tolerations,
+            "os": spec.os,
+        },
+        gates=tuple(gate["name"] for gate in spec.scheduling_gates or ()),
+        source=annotations.get(names.SOURCE_ANNOTATION, ""),
+        asks_for_node=scheduled is not None and scheduled.reason == "Unschedulable",
+    )
 
 
 def _unschedulable(scheduled: Condition | None) -> str | None:
@@ -209,60 +294,96 @@ def _unschedulable(scheduled: Condition | None) -> str | None:
     return scheduled.message or scheduled.reason or "no cause is given"
 
 
-def _controller(metadata: Metadata, spec: PodSpec) -> tuple[str | None, Warm | None, Claimed | None]:
-    """Return the UID of the Sandbox or pool that controls a pod, and how the pod relates to a pool."""
-    owner = next((reference for reference in metadata.owner_references or () if reference.controller), None)
-    if owner is None or owner.api_version.partition("/")[0] != names.GROUP:
-        return None, None, None
-    labels = metadata.labels or {}
-    annotations = metadata.annotations or {}
-    if owner.kind == names.SANDBOXPOOL_KIND:
-        return owner.uid, _warm(owner, metadata, spec), None
-    if owner.kind != names.SANDBOX_KIND:
-        return None, None, None
-    if annotations.get(names.CLAIMED_ANNOTATION) == metadata.uid:
-        claimed = Claimed(
-            sandbox_name=owner.name,
-            pool_name=labels.get(names.POOL_LABEL, ""),
-            needs_resync=names.RESYNC_ANNOTATION in annotations,
-            at=annotations.get(names.CLAIMED_AT_ANNOTATION),
-        )
-        return owner.uid, None, claimed
-    # A Pod that started cold has its Sandbox's name. With another name, somebody has copied the Pod along with its
-    # owner reference, and the copy must not count as the Sandbox's Pod.
-    return owner.uid if owner.name == metadata.name else None, None, None
+def _repelled_keys(spec: PodSpec) -> frozenset[str]:
+    if not spec.affinity:
+        return _NO_KEYS
+    terms = anti_affinity_terms(spec.affinity, namespace="", labels={})
+    keys = frozenset(key for term in terms for key in term.label_keys)
+    return keys or _NO_KEYS  # Sharing the empty set saves memory in the cache.
 
 
-def _attempt_id(owner_uid: str | None, labels: Mapping[str, str]) -> str | None:
-    # Any Pod author can set the attempt label, so accept it only if it starts with the UID of the Pod's owner.
-    attempt_id = labels.get(names.ATTEMPT_LABEL)
-    return attempt_id if owner_uid and attempt_id and attempt_id.startswith(f"{owner_uid}.") else None
+# --- the spec's containers ---
 
 
-def _whole_number(text: str | None) -> int | None:
-    return int(text) if text and len(text) < 20 and text.isascii() and text.isdecimal() else None
+def _all_containers(spec: PodSpec) -> list[ContainerSpec]:
+    return spec.containers + (spec.init_containers or [])
+
+
+def _images(spec: PodSpec) -> tuple[str, ...]:
+    containers = _all_containers(spec)[:_MAX_IMAGES]
+    return full_names([container.image for container in containers])
+
+
+def _limits_disk(spec: PodSpec) -> bool:
+    for container in _all_containers(spec):
+        limits = _limits_of(container) or {}
+        if "ephemeral-storage" in limits:
+            return True
+    return False
+
+
+def _limits_of(container: ContainerSpec) -> Quantities | None:
+    return container.resources.limits if container.resources else None
 
 
 def _start_hash(spec: PodSpec) -> int:
-    """Leave out arguments and variables, which often differ between Pods that start alike."""
+    """Hash what decides whether a Pod can start.
+
+    Arguments and variables are left out, because they often differ between Pods that start alike.
+    """
     containers = [
         (
-            each.image,
-            each.image_pull_policy,
-            _program(each.command or each.args),
-            each.working_dir,
-            each.security_context,
-            _limits_of(each),
+            container.image,
+            container.image_pull_policy,
+            _without_arguments(container.command or container.args),
+            container.working_dir,
+            container.security_context,
+            _limits_of(container),
         )
-        for each in (*spec.containers, *(spec.init_containers or ()))
+        for container in _all_containers(spec)
     ]
     pod = (spec.security_context, spec.runtime_class_name, spec.service_account_name, spec.image_pull_secrets)
-    return hash(msgspec.json.encode((containers, pod), order="sorted"))
+    return _hash_json((containers, pod))
 
 
-def _limits_of(container: ContainerSpec) -> Any:
-    return container.resources and container.resources.limits
+def _without_arguments(command: Any) -> Any:
+    return command[:1] if isinstance(command, list) else command
 
 
-def _program(words: Any) -> Any:
-    return words[:1] if isinstance(words, list) else words
+def _hash_json(value: object) -> int:
+    """Hash a value that may contain lists and dicts, whatever the order of their keys."""
+    return hash(msgspec.json.encode(value, order="sorted"))
+
+
+# --- the status ---
+
+
+def _main_ran(status: PodStatus) -> bool:
+    if status.container_statuses:
+        return any(map(shows_run, status.container_statuses))
+    return status.phase in {"Running", "Succeeded"}
+
+
+def _start_time(status: PodStatus) -> str | None:
+    first_container_start = started_at(status.container_statuses or ())
+    if first_container_start is not None:
+        return first_container_start
+    return None if status.phase == "Pending" else status.start_time
+
+
+def _ip_versions(status: PodStatus) -> tuple[int, ...]:
+    return tuple(6 if ":" in address.ip else 4 for address in status.pod_ips or ())
+
+
+def _describe_exits(containers: list[ContainerStatus]) -> str:
+    exits = container_exits(containers)
+    return ", ".join(f"{name} ended with exit code {ended.exit_code}" for name, ended in exits)
+
+
+def _disruption(condition: Condition | None) -> tuple[str | None, str]:
+    """Return the reason and message of a DisruptionTarget condition. The reason is None unless the condition holds."""
+    if condition is None or condition.status != "True":
+        return None, ""
+    reason = condition.reason or ""
+    message = condition.message or ""
+    return reason, message

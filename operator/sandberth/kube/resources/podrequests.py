@@ -18,12 +18,15 @@ from sandberth.kube.resources.podmodel import (
     ContainerStatus,
     PodSpec,
     PodStatus,
+    ResourceRequirements,
 )
 
 _NOTHING: Final[Amounts] = MappingProxyType({})
-# A Pod's nominal-CPU annotation may state at most this many millicores, the same limit as in the Sandbox CRD.
-_MAX_CPU: Final = 100_000_000
-_MAX_MEMORY: Final = 2**50
+_NO_RESOURCES: Final = ResourceRequirements()
+_NO_STATUS: Final = ContainerStatus()
+# A nominal-size annotation must stay below these limits. That for CPU is the same as in the Sandbox CRD.
+_MAX_CPU_MILLICORES: Final = 100_000_000
+_MAX_MEMORY_BYTES: Final = 2**50
 
 
 class PodSpecError(SandberthError):
@@ -58,39 +61,39 @@ def pod_limits(spec: PodSpec) -> Requests:
 
 def nominal_of(annotations: Mapping[str, str], requested: Resources) -> Resources:
     """Return the CPU and memory in a Pod's nominal-size annotations. Missing or invalid ones default to `requested`."""
-    return Resources(
-        _amount(cpu_millicores, annotations.get(names.NOMINAL_CPU_ANNOTATION), _MAX_CPU, requested.cpu_millicores),
-        _amount(whole_bytes, annotations.get(names.NOMINAL_MEMORY_ANNOTATION), _MAX_MEMORY, requested.memory_bytes),
-    )
+    cpu_text = annotations.get(names.NOMINAL_CPU_ANNOTATION)
+    memory_text = annotations.get(names.NOMINAL_MEMORY_ANNOTATION)
+    cpu = _parse_amount(cpu_text, cpu_millicores, below=_MAX_CPU_MILLICORES, default=requested.cpu_millicores)
+    memory = _parse_amount(memory_text, whole_bytes, below=_MAX_MEMORY_BYTES, default=requested.memory_bytes)
+    return Resources(cpu, memory)
 
 
-def _amount(parse: Callable[[str], int], text: str | None, below: int, otherwise: int) -> int:
-    """Parse a quantity from an annotation. Return `otherwise` if it is missing, invalid or out of range."""
+def _parse_amount(text: str | None, parse: Callable[[str], int], *, below: int, default: int) -> int:
+    """Parse a quantity from an annotation. Return `default` if it is missing, invalid or out of range."""
     if text is None:
-        return otherwise
+        return default
     try:
         amount = parse(text)
     except QuantityError:
-        return otherwise
-    return amount if 0 <= amount < below else otherwise
+        return default
+    return amount if 0 <= amount < below else default
 
 
 def _shape(spec: PodSpec, status: PodStatus) -> PodShape:
-    statuses = {
-        container.name: container
-        for group in (status.container_statuses, status.init_container_statuses)
-        for container in group or ()
-        if container.resources is not None
-    }
-    level = spec.resources
-    actual = status.resources
+    statuses = _statuses_with_resources(status)
+    desired = spec.resources or _NO_RESOURCES
+    allocated = _NOTHING
+    actual = _NOTHING
+    if status.resources is not None:
+        allocated = status.allocated_resources or _NOTHING
+        actual = status.resources.requests or _NOTHING
     return PodShape(
         containers=[_container(container, statuses) for container in spec.containers],
         init_containers=[_container(container, statuses) for container in spec.init_containers or ()],
-        requests=level.requests or _NOTHING if level else _NOTHING,
-        limits=level.limits or _NOTHING if level else _NOTHING,
-        allocated=status.allocated_resources or _NOTHING if actual else _NOTHING,
-        actual=actual.requests or _NOTHING if actual else _NOTHING,
+        requests=desired.requests or _NOTHING,
+        limits=desired.limits or _NOTHING,
+        allocated=allocated,
+        actual=actual,
         overhead=spec.overhead or _NOTHING,
         host_network=bool(spec.host_network),
         resize_is_infeasible=any(
@@ -100,15 +103,22 @@ def _shape(spec: PodSpec, status: PodStatus) -> PodShape:
     )
 
 
+def _statuses_with_resources(status: PodStatus) -> dict[str, ContainerStatus]:
+    """Return the statuses that show their container's actual resources, by the container's name."""
+    main = status.container_statuses or []
+    init = status.init_container_statuses or []
+    return {container.name: container for container in main + init if container.resources is not None}
+
+
 def _container(spec: ContainerSpec, statuses: Mapping[str, ContainerStatus]) -> Container:
-    wanted = spec.resources
-    status = statuses.get(spec.name)
-    actual = status.resources if status else None
+    desired = spec.resources or _NO_RESOURCES
+    status = statuses.get(spec.name, _NO_STATUS)
+    actual = status.resources or _NO_RESOURCES
     return Container(
-        requests=wanted.requests or _NOTHING if wanted else _NOTHING,
-        limits=wanted.limits or _NOTHING if wanted else _NOTHING,
-        allocated=status.allocated_resources or _NOTHING if status else _NOTHING,
-        actual=actual.requests or _NOTHING if actual else _NOTHING,
+        requests=desired.requests or _NOTHING,
+        limits=desired.limits or _NOTHING,
+        allocated=status.allocated_resources or _NOTHING,
+        actual=actual.requests or _NOTHING,
         ports=tuple(map(_port, spec.ports or ())),
         is_sidecar=spec.restart_policy == "Always",
     )

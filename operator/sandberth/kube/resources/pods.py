@@ -52,7 +52,7 @@ class Claimed(msgspec.Struct, frozen=True):
 
 
 class Unbound(msgspec.Struct, frozen=True):
-    """The cached details of a Pod that waits for the operator to bind it, as admission has made them."""
+    """The cached details of a Pod that waits for the operator to bind it, after any changes by admission."""
 
     node_rules: dict[str, Any]  # The fields of its spec that select nodes.
     gates: tuple[str, ...]
@@ -63,9 +63,7 @@ class Unbound(msgspec.Struct, frozen=True):
 class PodFacts(msgspec.Struct, frozen=True):
     """The cached fields of one version of a Pod. A missing string is "", or None where its absence matters.
 
-    `owner_uid` is None unless a Sandbox controls the pod, `attempt_id` unless a Sandbox or a pool does. `ran` says that
-    the status shows a run of any container, and `main_ran` of one that is no init container. Timestamps are strings, as
-    the API server sends them.
+    Timestamps are strings, as the API server sends them.
     """
 
     uid: str
@@ -77,8 +75,8 @@ class PodFacts(msgspec.Struct, frozen=True):
     node_name: str
     # The UID of the Node that the operator chose. It is "" if a scheduler has bound the Pod elsewhere instead.
     node_uid: str
-    attempt_id: str | None
-    owner_uid: str | None
+    attempt_id: str | None  # None unless a Sandbox or a pool controls the Pod.
+    owner_uid: str | None  # None unless a Sandbox controls the Pod.
     # The Pod's nominal size, read from the operator's annotations or else from the Pod's effective requests.
     nominal: Resources
     generation: int | None  # The generation of the Sandbox when this Pod was built from it.
@@ -95,13 +93,13 @@ class PodFacts(msgspec.Struct, frozen=True):
     restarts: int
     waiting_reason: str
     waiting_message: str
-    ran: bool
+    ran: bool  # Whether the status shows a run of any container.
     exit_code: int | None  # The first non-zero exit code among the containers, if there is one.
     exit_reason: str
     exit_message: str
     disruption: str | None  # The reason why the Pod is being evicted or was evicted.
     disruption_message: str = ""
-    main_ran: bool = False
+    main_ran: bool = False  # Like `ran`, but without the init containers.
     # Whether the Pod has succeeded and a container has an ephemeral-storage limit. Such a Pod may in fact have been
     # evicted for exceeding the limit, which only an Event shows.
     limits_disk: bool = False
@@ -128,12 +126,13 @@ class PodFacts(msgspec.Struct, frozen=True):
     start_hash: int = 0  # A hash of what decides whether the Pod can start, or 0 if it uses the host's network.
     exits: tuple[FinalExit, ...] = ()  # Only for a Sandbox's Pod.
     # The next two are set by `control/sandboxes/history.py`, which knows the containers that a Sandbox asked for.
-    ended_by_itself: bool = False  # They had all ended before anybody told the Pod to stop.
-    has_sidecar_left: bool = False  # They have all ended, so it counts as terminal, but its kubelet does not say so.
+    ended_by_itself: bool = False  # Those containers had all ended before the Pod was told to stop.
+    # Those containers have all ended, so the Pod counts as terminal, although its kubelet still reports it as running.
+    has_sidecar_left: bool = False
     ip_versions: tuple[int, ...] = ()  # 4 or 6 for each address that the network plugin gave the Pod.
     by_extender: bool = False  # Whether the Pod belongs to the scheduler that asks the extender.
-    marks_full_node: bool = False
-    full_node_term: PodTerm | None = None  # Its anti-affinity to such Pods.
+    marks_full_node: bool = False  # Whether the Pod has the label that marks its node as full.
+    full_node_term: PodTerm | None = None  # The Pod's anti-affinity to Pods with that label.
 
     @property
     def controller_uid(self) -> str | None:
@@ -153,13 +152,15 @@ class PodFacts(msgspec.Struct, frozen=True):
     def lacks_network(self) -> bool:
         """Whether the Pod's node has yet to set it up, as far as the status shows. Pulling an image looks the same."""
         is_waiting = self.bound and self.phase == "Pending" and self.waiting_reason in ORDINARY_WAITS
-        return is_waiting and not self.ran and not self.pod_ip and self.exit_code is None
+        has_started = self.ran or self.exit_code is not None
+        return is_waiting and not has_started and not self.pod_ip
 
     @property
     def lacks_disk(self) -> bool:
         return "no space left on device" in self.start_failure.lower()
 
     def disowned(self) -> "PodFacts":
+        """Return the facts as if no Sandbox owned the Pod."""
         node_name = self.node_name if self.bound else ""
         return msgspec.structs.replace(
             self,

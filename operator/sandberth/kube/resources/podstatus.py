@@ -4,65 +4,112 @@ from collections.abc import Iterable
 from typing import Final
 
 from sandberth.kube import names
-from sandberth.kube.resources.podmodel import (
-    ContainerStatus,
-    PodSpec,
-    PodStatus,
-    Terminated,
-    Waiting,
-)
+from sandberth.kube.resources.podmodel import ContainerStatus, PodSpec, PodStatus, Terminated, Waiting
 from sandberth.kube.resources.pods import ORDINARY_WAITS, REJECTED
 
+# The reason and message for a Pod whose status `hides_rejection`.
 HIDDEN_REJECTION: Final = ("Rejected", f"{REJECTED}its kubelet restarted, and did not admit it again")
 # A container waits for one of these reasons after a failure that another node may not have.
 _FAILED_WAITS: Final = frozenset(
     {
-        *("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "RegistryUnavailable", "ImageInspectError"),
-        *("CreateContainerError", "RunContainerError"),
+        "ErrImagePull",
+        "ImagePullBackOff",
+        "ErrImageNeverPull",
+        "RegistryUnavailable",
+        "ImageInspectError",
+        "CreateContainerError",
+        "RunContainerError",
     }
 )
 
 
+# --- before a container runs ---
+
+
 def first_waiting(containers: Iterable[ContainerStatus]) -> Waiting | None:
     """Return the first waiting state with an informative reason, else the first waiting state."""
-    waits = [item.state.waiting for item in containers if item.state and item.state.waiting]
-    informative = (wait for wait in waits if wait.reason not in ORDINARY_WAITS)
-    return next(informative, waits[0] if waits else None)
+    waits = [container.state.waiting for container in containers if container.state and container.state.waiting]
+    for waiting in waits:
+        if waiting.reason not in ORDINARY_WAITS:
+            return waiting
+    return waits[0] if waits else None
+
+
+def first_start_failure(containers: Iterable[ContainerStatus]) -> str:
+    """Return why the node could not start a container, or "" if there is no such container."""
+    for container in containers:
+        ended = _last_exit(container)
+        if ended is not None and ended.reason in names.START_ERRORS:
+            return _describe(ended)
+        waiting = container.state.waiting if container.state else None
+        if waiting is not None and _is_failed_wait(waiting):
+            return _describe(waiting)
+    return ""
+
+
+def _is_failed_wait(waiting: Waiting) -> bool:
+    # In a burst the kubelet postpones pulls with the error "pull QPS exceeded".
+    return waiting.reason in _FAILED_WAITS and "QPS exceeded" not in waiting.message
+
+
+def _describe(state: Waiting | Terminated) -> str:
+    return f"{state.reason}: {state.message}".rstrip(": ")
+
+
+# --- its run ---
+
+
+def shows_run(container: ContainerStatus) -> bool:
+    """Return whether a container's program may have run. The status does not say how all earlier restarts went."""
+    is_running = container.state is not None and container.state.running is not None
+    if is_running or container.restart_count > 0:
+        return True
+    ended = _last_exit(container)
+    if ended is None:
+        return False
+    if ended.reason == names.MADE_UP_EXIT:
+        # The kubelet also reports such an exit for a container that never existed, so look for other evidence.
+        has_earlier_exit = container.last_state is not None and container.last_state.terminated is not None
+        return bool(ended.container_id or ended.started_at) or has_earlier_exit
+    return ended.reason not in names.START_ERRORS
+
+
+def started_at(containers: Iterable[ContainerStatus]) -> str | None:
+    """Return the earliest start of a container that runs or has ended."""
+    starts = []
+    for container in containers:
+        if container.state is None:
+            continue
+        run = container.state.running or container.state.terminated
+        if run is not None and run.started_at:
+            starts.append(run.started_at)
+    return min(starts, default=None)
+
+
+# --- its end ---
+
+
+def finished_at(containers: Iterable[ContainerStatus]) -> str | None:
+    """Return the latest end of a container."""
+    ends = [ended.finished_at for _, ended in container_exits(containers) if ended.finished_at]
+    return max(ends, default=None)
+
+
+def container_exits(containers: Iterable[ContainerStatus]) -> list[tuple[str, Terminated]]:
+    """Return the name and final state of each container that has ended."""
+    return [(each.name, each.state.terminated) for each in containers if each.state and each.state.terminated]
 
 
 def first_failed(containers: Iterable[ContainerStatus], spec: PodSpec) -> tuple[str, Terminated | None]:
     """Return the first container that failed. Sidecars come last, because the kubelet kills them when another ends."""
-    if sidecars := {each.name for each in spec.init_containers or () if each.restart_policy == "Always"}:
+    sidecars = {each.name for each in spec.init_containers or () if each.restart_policy == "Always"}
+    if sidecars:
         containers = sorted(containers, key=lambda each: each.name in sidecars)
     for container in containers:
         ended = container.state.terminated if container.state else None
         if ended is not None and ended.exit_code != 0:
             return container.name, ended
     return "", None
-
-
-def container_exits(containers: Iterable[ContainerStatus]) -> tuple[tuple[str, Terminated], ...]:
-    return tuple((item.name, item.state.terminated) for item in containers if item.state and item.state.terminated)
-
-
-def _last_exit(container: ContainerStatus) -> Terminated | None:
-    state = container.state
-    last = container.last_state
-    if state is not None and (state.running or state.terminated):
-        return state.terminated
-    return None if last is None else last.terminated
-
-
-def shows_run(container: ContainerStatus) -> bool:
-    """Return whether a container's program may have run. The status does not say how all earlier restarts went."""
-    if container.restart_count > 0 or (container.state is not None and container.state.running is not None):
-        return True
-    ended = _last_exit(container)
-    if ended is not None and ended.reason == names.MADE_UP_EXIT:
-        return bool(
-            ended.container_id or ended.started_at or (container.last_state and container.last_state.terminated)
-        )
-    return ended is not None and ended.reason not in names.START_ERRORS
 
 
 def hides_rejection(status: PodStatus) -> bool:
@@ -73,30 +120,19 @@ def hides_rejection(status: PodStatus) -> bool:
     """
     if status.phase != "Succeeded" or status.reason:
         return False
-    began = started_at(status.container_statuses or ())
-    if began is None or (finished_at(status.init_container_statuses or ()) or "") > began:
+    program_start = started_at(status.container_statuses or ())
+    if program_start is None:
         return False
-    return any(
-        each.type == "Initialized" and (each.last_transition_time or "") > began for each in status.conditions or ()
-    )
+    last_init_end = finished_at(status.init_container_statuses or ())
+    if last_init_end is not None and last_init_end > program_start:
+        return False  # The Pod has a sidecar.
+    initialized_times = (each.last_transition_time for each in status.conditions or () if each.type == "Initialized")
+    return any(time is not None and time > program_start for time in initialized_times)
 
 
-def start_failure(container: ContainerStatus) -> str:
-    if (ended := _last_exit(container)) is not None and ended.reason in names.START_ERRORS:
-        return f"{ended.reason}: {ended.message}".rstrip(": ")
-    waiting = container.state.waiting if container.state else None
-    # In a burst the kubelet postpones pulls with the error "pull QPS exceeded".
-    if waiting is not None and waiting.reason in _FAILED_WAITS and "QPS exceeded" not in waiting.message:
-        return f"{waiting.reason}: {waiting.message}".rstrip(": ")
-    return ""
-
-
-def started_at(containers: Iterable[ContainerStatus]) -> str | None:
-    runs = (item.state.running or item.state.terminated for item in containers if item.state)
-    starts = (run.started_at for run in runs if run)
-    return min((start for start in starts if start), default=None)
-
-
-def finished_at(containers: Iterable[ContainerStatus]) -> str | None:
-    ends = (item.state.terminated.finished_at for item in containers if item.state and item.state.terminated)
-    return max((end for end in ends if end), default=None)
+def _last_exit(container: ContainerStatus) -> Terminated | None:
+    """Return how a container's latest run ended, or None if it still runs or has never run."""
+    state = container.state
+    if state is not None and (state.running or state.terminated):
+        return state.terminated
+    return None if container.last_state is None else container.last_state.terminated
