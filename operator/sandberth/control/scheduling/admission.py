@@ -47,7 +47,8 @@ async def dry_run(
     If `asked` is given, the operator remembers whether admission changes those requirements.
     """
     run_as = RunAs(sandbox.spec.run_as or state.settings.run_as)
-    is_non_root = False if sandbox.spec.may_fall_back_to_non_root and run_as is RunAs.ROOT else None
+    tries_root_first = sandbox.spec.may_fall_back_to_non_root and run_as is RunAs.ROOT
+    is_non_root = False if tries_root_first else None
     while (pod := build(run_as)) is not None:
         try:
             stored = await state.api.try_pod(pod)
@@ -56,61 +57,85 @@ async def dry_run(
                 raise
             state.admission.learn_from_rejection(sandbox.namespace, error.message)
             if not needs_non_root(sandbox, run_as, error):
-                return DryRun(None, None if error.already_exists else error, is_non_root)
+                rejection = None if error.already_exists else error
+                return DryRun(pod=None, error=rejection, is_non_root=is_non_root)
             run_as = RunAs.NON_ROOT
             is_non_root = True
         else:
             admitted = convert_pod(stored)
             if asked is not None:
                 state.admission.learn_from_pod(asked, pod, stored, admitted)
-            return DryRun(admitted, None, is_non_root)
-    return DryRun(None, None, is_non_root)
+            return DryRun(pod=admitted, error=None, is_non_root=is_non_root)
+    return DryRun(pod=None, error=None, is_non_root=is_non_root)
 
 
 def is_admitted(state: State, hit: Hit) -> bool:
     """Return whether a recent dry run has shown that a warm Pod would still be admitted as it is."""
     admitted = hit.cached.admitted.get(hit.digest)
-    is_recent = admitted is not None and state.now_s() - admitted.checked_s < RECHECK_SECONDS
-    return admitted is not None and is_recent and not _problem(admitted, hit.pod.warm)
+    if admitted is None:
+        return False
+    is_recent = state.now_s() - admitted.checked_s < RECHECK_SECONDS
+    return is_recent and not _problem(admitted, hit.pod.warm)
 
 
 async def check_admission(state: State, hit: Hit, sandbox: Sandbox, requirements: Requirements) -> str:
     """Return why a warm Pod would not be admitted now, or "". Discard the pool's Pods that can never be used again."""
     cached = hit.cached
     asked_s = state.now_s()
-    node = hit.node
-    percent = node.overcommit_percent(state.flags.best_of_k_max_overcommit)
+    overcommit_percent = hit.node.overcommit_percent(state.flags.best_of_k_max_overcommit)
 
     def build(run_as: RunAs) -> dict[str, Any]:
-        options: dict[str, Any] = {"digest": hit.digest, "node": node.facts, "overcommit_percent": percent}
-        options["network"] = hit.network
-        return build_warm_pod(cached.pool, 0, requirements, template=sandbox, run_as=run_as, **options)
+        return build_warm_pod(
+            cached.pool,
+            slot=0,
+            requirements=requirements,
+            digest=hit.digest,
+            node=hit.node.facts,
+            overcommit_percent=overcommit_percent,
+            run_as=run_as,
+            network=hit.network,
+            template=sandbox,
+        )
 
-    # With this lock, Sandboxes that take warm Pods from one pool at the same time share a single dry run of creating a
-    # Pod.
+    # The lock lets Sandboxes that claim from one pool at the same time share a single dry run.
     async with cached.admission_lock:
         admitted = cached.admitted.get(hit.digest)
         if admitted is None or admitted.checked_s < asked_s:
             result = await dry_run(state, sandbox, build)
             admitted = _admitted(result, state.now_s())
-            is_temporary = admitted.is_over_quota or (result.error is not None and result.error.webhook_failed)
-            is_temporary |= is_avoidable(admitted.rejection)
-            recent = {key: each for key, each in cached.admitted.items() if asked_s - each.checked_s < RECHECK_SECONDS}
-            cached.admitted = recent | {hit.digest: admitted}
-            for pod in tuple(state.warm.by_pool.get(cached.pool.uid, {}).values()):
-                is_unused = pod.warm is not None and pod.warm.digest == hit.digest and not state.warm.is_held(pod.uid)
-                if is_unused and not is_temporary and _problem(admitted, pod.warm):
-                    state.warm.discard(pod.uid)
+            cached.admitted = {
+                digest: each for digest, each in cached.admitted.items() if asked_s - each.checked_s < RECHECK_SECONDS
+            }
+            cached.admitted[hit.digest] = admitted
+            if not _is_temporary(result, admitted):
+                _discard_inadmissible_pods(state, hit, admitted)
     return _problem(admitted, hit.pod.warm)
+
+
+def _is_temporary(result: DryRun, admitted: Admitted) -> bool:
+    """Return whether the dry run has failed for a reason that may pass."""
+    webhook_failed = result.error is not None and result.error.webhook_failed
+    return admitted.is_over_quota or webhook_failed or is_avoidable(admitted.rejection)
+
+
+def _discard_inadmissible_pods(state: State, hit: Hit, admitted: Admitted) -> None:
+    pods = tuple(state.warm.by_pool.get(hit.cached.pool.uid, {}).values())
+    for pod in pods:
+        has_same_template = pod.warm is not None and pod.warm.digest == hit.digest
+        if has_same_template and not state.warm.is_held(pod.uid) and _problem(admitted, pod.warm):
+            state.warm.discard(pod.uid)
 
 
 def _admitted(result: DryRun, now_s: float) -> Admitted:
     message = "" if result.error is None else result.error.message
-    # A Sandbox may take a warm Pod even if a dry run of creating such a Pod fails for lack of quota. The API server
-    # checks quotas after all other rules, and the quota already counts the warm Pod.
     is_over_quota = is_already_exceeded(message)
-    rejection = "" if is_quota_error(message) and not is_over_quota else message
-    identity = None if result.pod is None or result.pod.warm is None else result.pod.warm.identity
+    # A Sandbox may take a warm Pod even if the quota has no room for another. The API server checks quotas after all
+    # other rules, and the quota already counts the warm Pod.
+    only_lacks_quota = is_quota_error(message) and not is_over_quota
+    rejection = "" if only_lacks_quota else message
+    identity = None
+    if result.pod is not None and result.pod.warm is not None:
+        identity = result.pod.warm.identity
     return Admitted(now_s, rejection, is_over_quota, result.is_non_root, identity)
 
 
@@ -121,8 +146,6 @@ def _problem(admitted: Admitted, warm: Warm | None) -> str:
         is_same = admitted.is_non_root in {None, warm.is_non_root}
     else:
         is_same = admitted.identity == warm.identity
-    return (
-        ""
-        if is_same
-        else "a new Pod would now get another user, image, runtime, network or priority than its warm Pods"
-    )
+    if is_same:
+        return ""
+    return "a new Pod would now get another user, image, runtime, network or priority than its warm Pods"

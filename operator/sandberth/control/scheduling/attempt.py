@@ -30,7 +30,9 @@ class OpenRequest:
 
     def is_overdue(self, now_s: float) -> bool:
         """Return whether the create has been unanswered so often, or for so long, that the status should say so."""
-        return self.began_s is not None and (self.tries >= _OVERDUE_TRIES or now_s - self.began_s >= _OVERDUE_SECONDS)
+        if self.began_s is None:
+            return False
+        return self.tries >= _OVERDUE_TRIES or now_s - self.began_s >= _OVERDUE_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +48,8 @@ class Record:
 
     @classmethod
     def encode(cls, number: int, decision: Decision, message: str) -> Self:
-        return cls(number, decision.model_dump_json(by_alias=True, exclude_none=True).encode(), message)
+        content = decision.model_dump_json(by_alias=True, exclude_none=True).encode()
+        return cls(number, content, message)
 
     def decision(self) -> Decision:
         return Decision.model_validate_json(self.content)

@@ -31,7 +31,10 @@ _OWN_RULES = frozenset(
 
 
 def may_meet_full_nodes(state: State, requirements: Requirements) -> bool:
-    """Return whether an unbound Pod needs `for_autoscalers`. A descheduler may later hold that term against it."""
+    """Return whether an unbound Pod needs the anti-affinity term that `for_autoscalers` adds.
+
+    Other Pods go without it, because a descheduler may later evict a Pod for violating it.
+    """
     if state.settings.scheduler_after_seconds is None:
         return False
     return own_rules_may_apply(state.fleet.nodes.values(), requirements, state.flags.parameters)
@@ -44,7 +47,7 @@ def for_autoscalers(state: State, pod: dict[str, Any]) -> dict[str, Any]:
 
 
 async def learn_from_quota(state: State, pod: dict[str, Any]) -> None:
-    """Find out whether a quota has rejected a Pod only because that term looks into other namespaces.
+    """Find out whether a quota has rejected a Pod only because its term against full nodes spans all namespaces.
 
     The rejection does not name the quota's scope. The second dry run rules out that quota was freed meanwhile.
     """
@@ -65,7 +68,8 @@ async def _is_accepted(state: State, pod: dict[str, Any]) -> bool:
 
 async def ask_for_node(state: State, pod: PodFacts) -> None:
     """Mark this version of an unbound Pod as unschedulable. Raises ApiError or Unreachable."""
-    marked = convert_pod(await state.api.patch_pod_status(pod, unschedulable_patch(pod, utc(state.wall_s()))))
+    patch = unschedulable_patch(pod, utc(state.wall_s()))
+    marked = convert_pod(await state.api.patch_pod_status(pod, patch))
     with state.suppress_requeue(pod.owner_uid or ""):
         state.stores.pods.observe(marked, in_stream=False)
 
@@ -78,19 +82,24 @@ def autoscaler_note(
     *,
     parameters: Parameters,
     now_s: float,
-    sees_marks: bool,
+    avoids_full_nodes: bool,
 ) -> str:
-    """Return an addition to the message of a wait if an autoscaler, which judges by requests, finds room. Else ""."""
+    """Return a note for a waiting Sandbox's message if an autoscaler, which judges by requests, sees room, or ""."""
+    if _OWN_RULES.isdisjoint(choice.rejected):
+        return ""
     requests = requirements.requests_at(parameters.overcommit_percent)
     as_pod = Requirements(requests.size, requests, constraints=requirements.constraints)
-    for node in () if _OWN_RULES.isdisjoint(choice.rejected) else fleet.nodes.values():
-        if (
-            fits_by_requests(node, as_pod)
-            and (why := rejection(node, requirements, excluded, parameters, now_s)) in _OWN_RULES
-            and not (sees_marks and why in FULL_BY_OWN_RULES and node.account.sandboxes + node.account.warm)
-        ):
-            return (
-                f"; an autoscaler may add no node, because the Pod's requests fit on {node.facts.name} "
-                f"and only Sandberth's rule {why} keeps it off"
-            )
+    for node in fleet.nodes.values():
+        if not fits_by_requests(node, as_pod):
+            continue
+        why = rejection(node, requirements, excluded, parameters, now_s)
+        if why not in _OWN_RULES:
+            continue
+        is_marked_full = why in FULL_BY_OWN_RULES and node.account.sandboxes + node.account.warm > 0
+        if avoids_full_nodes and is_marked_full:
+            continue
+        return (
+            f"; an autoscaler may add no node, because the Pod's requests fit on {node.facts.name} "
+            f"and only Sandberth's rule {why} keeps it off"
+        )
     return ""

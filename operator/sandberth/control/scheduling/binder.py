@@ -64,10 +64,12 @@ class Binder:
         except SandberthError as error:
             outcome = outcome_of(error)
             self._state.metrics.creates.labels(outcome.value).inc()
-            if not request.node_name and any(f"{word} quota" in str(error) for word in ("exceeded", "insufficient")):
+            message = str(error)
+            is_about_quota = "exceeded quota" in message or "insufficient quota" in message
+            if is_about_quota and not request.node_name:
                 await learn_from_quota(self._state, request.body)
-            if is_avoidable(str(error)):
-                self._state.admission.learn_from_rejection(request.body["metadata"]["namespace"], str(error))
+            if is_avoidable(message):
+                self._state.admission.learn_from_rejection(request.body["metadata"]["namespace"], message)
             return await self._resolve_error(uid, attempts, request, error, outcome)
         self._state.metrics.creates.labels(Outcome.CREATED.value).inc()
         if request.requirements is not None:
@@ -77,17 +79,11 @@ class Binder:
         return self._record_pod(attempts, request, pod)
 
     async def _bind(self, attempts: Attempts, request: OpenRequest) -> PodFacts | None:
-        """The response to a binding does not contain the Pod, so a read follows whatever it says."""
+        """Send a binding, and then read the Pod, because the response does not contain it."""
         state = self._state
         metadata = request.body["metadata"]
-        rejection = None
         try:
-            try:
-                await state.api.bind_pod(request.body)
-            except ApiError as error:
-                if outcome_of(error) is Outcome.UNKNOWN and not error.conflict:
-                    raise
-                rejection = error
+            rejection = await self._send_binding(request)
             found = await state.api.get(pod_path(metadata["namespace"], metadata["name"]))
         except SandberthError as error:
             request.tries += 1
@@ -105,6 +101,16 @@ class Binder:
         if pod.bound:
             self._start_timing(attempts, request, pod)
         return self.adopt(attempts, pod)
+
+    async def _send_binding(self, request: OpenRequest) -> ApiError | None:
+        """Return the API server's rejection, if any. Raise if the outcome is unknown."""
+        try:
+            await self._state.api.bind_pod(request.body)
+        except ApiError as error:
+            if outcome_of(error) is Outcome.UNKNOWN and not error.conflict:
+                raise
+            return error
+        return None
 
     def _start_timing(self, attempts: Attempts, request: OpenRequest, pod: PodFacts) -> None:
         now_s = self._state.now_s()
@@ -127,9 +133,9 @@ class Binder:
             metadata = request.body["metadata"]
             found = await self._state.api.get(pod_path(metadata["namespace"], metadata["name"]))
             pod = None if found is None else convert_pod(found)
-        except SandberthError as unread:
+        except SandberthError as read_error:
             request.tries += 1
-            raise Unanswered(unread) from unread
+            raise Unanswered(read_error) from read_error
         if pod is None and outcome is Outcome.REJECTED and isinstance(error, ApiError):
             self._release(attempts, request)
             raise Rejected(error) from error
@@ -145,7 +151,9 @@ class Binder:
     def adopt(self, attempts: Attempts, pod: PodFacts) -> PodFacts | None:
         """Accept an existing Pod as the result of the open request. A binding stays open while it could succeed."""
         request = attempts.open_request
-        if request is None or (pod.uid == request.binds_pod_uid and pod.unbound is not None):
+        if request is None:
+            return pod
+        if pod.uid == request.binds_pod_uid and pod.unbound is not None:
             return pod
         if pod.attempt_id != request.attempt_id:
             self._state.ledger.release(request.attempt_id)

@@ -7,13 +7,14 @@ from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.score import ScoredNode
 from sandberth.core.quantity import format_cpu
 from sandberth.kube.resources.sandbox import MAX_CANDIDATES, Candidate, Decision, DecisionFlags
 
 
-def decision_record(decision: NodeChoice, attempt: int, parameters: Parameters, now: datetime) -> Decision:
-    """Convert a decision to `status.placement`."""
-    chosen = decision.chosen
+def decision_record(choice: NodeChoice, attempt: int, parameters: Parameters, now: datetime) -> Decision:
+    """Convert a choice to `status.placement`."""
+    chosen = choice.chosen
     k = "all" if parameters.sample_size is None else str(parameters.sample_size)
     overcommit = parameters.overcommit_percent
     if chosen is not None:
@@ -26,85 +27,88 @@ def decision_record(decision: NodeChoice, attempt: int, parameters: Parameters, 
         flags=DecisionFlags(
             k=k, overcommit_percent=overcommit, alpha=parameters.alpha_percent, sampler=parameters.sampler.value
         ),
-        sampled=decision.compared,
-        candidates=tuple(
-            Candidate(
-                node=candidate.node.facts.name,
-                score=round(candidate.score, 6),
-                accounted=format_cpu(candidate.accounted_cpu),
-                in_progress=candidate.in_progress,
-                report_age_seconds=None
-                if candidate.report_age_seconds is None
-                else max(0, int(candidate.report_age_seconds)),
-            )
-            for candidate in decision.candidates[:MAX_CANDIDATES]
-        ),
-        rejected={str(why): count for why, count in sorted(decision.rejected.items())},
+        sampled=choice.compared,
+        candidates=tuple(_candidate_record(candidate) for candidate in choice.candidates[:MAX_CANDIDATES]),
+        rejected={str(why): count for why, count in sorted(choice.rejected.items())},
         decided_at=now,
     )
 
 
+def _candidate_record(candidate: ScoredNode) -> Candidate:
+    report_age_seconds = None
+    if candidate.report_age_seconds is not None:
+        report_age_seconds = max(0, int(candidate.report_age_seconds))
+    return Candidate(
+        node=candidate.node.facts.name,
+        score=round(candidate.score, 6),
+        accounted=format_cpu(candidate.accounted_cpu),
+        in_progress=candidate.in_progress,
+        report_age_seconds=report_age_seconds,
+    )
+
+
 def placed_message(
-    decision: NodeChoice,
+    choice: NodeChoice,
     parameters: Parameters,
     requirements: Requirements,
     ignored: Sequence[str],
     left_to_scheduler: Sequence[str] = (),
 ) -> str:
     """Return why this node was chosen, and which fields need kube-scheduler."""
-    chosen = decision.chosen
+    chosen = choice.chosen
     if chosen is None:
         return ""
-    name = chosen.node.facts.name
-    if decision.preferred:
-        parts = [f"{name} is the preferred node and has capacity"]
-    elif (by_image := decision.by_image) is not None:
-        other = by_image.passed_over
-        scores = f"score {chosen.score:.4f} against {other.score:.4f}, {parameters.mode} mode"
-        parts = [f"{name} {by_image.reason}, which decided against {other.node.facts.name}: {scores}"]
-    else:
-        count = decision.compared
-        tied = sum(candidate.score == chosen.score for candidate in decision.candidates)
-        how = "lowest load" if tied == 1 else f"lowest load (tied with {tied - 1} more)"
-        parts = [f"{name} has the {how} of {count} compared: score {chosen.score:.4f}, {parameters.mode} mode"]
-    if decision.preferred is False:
-        why = decision.preferred_rejection or "there is no such node"
+    parts = [_main_reason(chosen, choice, parameters)]
+    if choice.preferred is False:
+        why = choice.preferred_rejection or "there is no such node"
         parts.append(f"the preferred node {requirements.preferred_node} was not eligible: {why}")
-    if decision.spare:
+    if choice.spare:
         parts.append("it is a spare node, because none of the nodes that the target load needs could serve")
-    if decision.fallback:
+    if choice.fallback:
         parts.append("it has no fresh report, and no node that has one was eligible")
     if left_to_scheduler:
         parts.append(f"bound by kube-scheduler: {', '.join(left_to_scheduler)}")
-    avoided = requirements.constraints.avoided_taints(chosen.node.facts)
-    if avoided and not decision.preferred:
-        parts.append(f"it has the taint {avoided[0].key}:PreferNoSchedule, and no node without one was eligible")
-    if not decision.preferred:
-        parts += decision.drawbacks
+    if not choice.preferred:
+        if avoided := requirements.constraints.avoided_taints(chosen.node.facts):
+            parts.append(f"it has the taint {avoided[0].key}:PreferNoSchedule, and no node without one was eligible")
+        parts.extend(choice.drawbacks)
     if ignored:
         parts.append(f"not scored: {', '.join(ignored)}")
     return "; ".join(parts)
 
 
-def no_node_message(decision: NodeChoice, node_count: int, requirements: Requirements) -> str:
+def _main_reason(chosen: ScoredNode, choice: NodeChoice, parameters: Parameters) -> str:
+    name = chosen.node.facts.name
+    if choice.preferred:
+        return f"{name} is the preferred node and has capacity"
+    if choice.by_image is not None:
+        other = choice.by_image.passed_over
+        scores = f"score {chosen.score:.4f} against {other.score:.4f}, {parameters.mode} mode"
+        return f"{name} {choice.by_image.reason}, which decided against {other.node.facts.name}: {scores}"
+    tied = [candidate for candidate in choice.candidates if candidate.score == chosen.score]
+    how = "lowest load" if len(tied) == 1 else f"lowest load (tied with {len(tied) - 1} more)"
+    return f"{name} has the {how} of {choice.compared} compared: score {chosen.score:.4f}, {parameters.mode} mode"
+
+
+def no_node_message(choice: NodeChoice, node_count: int, requirements: Requirements) -> str:
     """Return why no node can take a Sandbox, with the number of nodes rejected for each reason."""
     if node_count == 0:
         return "the cluster has no nodes"
-    counts = sorted(decision.rejected.items(), key=lambda item: (-item[1], item[0]))
+    counts = sorted(choice.rejected.items(), key=lambda item: (-item[1], item[0]))  # The most frequent reason first.
     text = ", ".join(f"{count} {why}" for why, count in counts)
     message = f"0 of {node_count} nodes are eligible: {text}"
-    if decision.preferred is False and decision.preferred_rejection is None:
+    if choice.preferred is False and choice.preferred_rejection is None:
         message += f"; the preferred node {requirements.preferred_node} does not exist"
-    if Rejection.KEPT in decision.rejected:
+    if Rejection.KEPT in choice.rejected:
         message += "; free room is kept for a Sandbox that is ahead of this one"
-    if Rejection.MEMORY_CEILING in decision.rejected:
+    if Rejection.MEMORY_CEILING in choice.rejected:
         message += "; the memory in use must fall below best-of-k-memory-ceiling, because Sandboxes may grow further"
-    constraints = requirements.constraints
-    requests = requirements.requests
-    needs = {
-        Rejection.OPERATING_SYSTEM: [f"the operating system {constraints.operating_system}"],
-        Rejection.EXTENDED: [f"{amount} free {name}" for name, amount in requests.extended],
-    }
-    if missing := [need for why, _ in counts for need in needs.get(why, ())]:
+    missing = []
+    for why, _ in counts:
+        if why == Rejection.OPERATING_SYSTEM:
+            missing.append(f"the operating system {requirements.constraints.operating_system}")
+        elif why == Rejection.EXTENDED:
+            missing.extend(f"{amount} free {name}" for name, amount in requirements.requests.extended)
+    if missing:
         message += f"; it needs a node with {', '.join(missing)}: add one, or change the Sandbox"
     return message

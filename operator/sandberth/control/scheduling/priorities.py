@@ -30,8 +30,8 @@ class Priorities:
         self._values: dict[str, int] = {}
         self._default = 0
         self._never_preempting: set[str] = set()
-        self._lowest_running = 0
-        self._lowest_running_s = -inf
+        self._lowest_running_priority = 0
+        self._recounted_s = -inf
         self._read_s = -inf
 
     def value(self, name: str) -> int:
@@ -43,11 +43,16 @@ class Priorities:
         await self._read_if_outdated(name)
         if self.problem:
             return bool(name)
-        if self._state.now_s() - self._lowest_running_s >= _RECOUNT_SECONDS:
+        self._recount_if_outdated()
+        if name in self._never_preempting:
+            return False
+        return self.value(name) > min(self._default, self._lowest_running_priority)
+
+    def _recount_if_outdated(self) -> None:
+        if self._state.now_s() - self._recounted_s >= _RECOUNT_SECONDS:
             running = (pod for pod in self._state.stores.pods if pod.bound and not pod.terminal and pod.warm is None)
-            self._lowest_running = min((pod.priority for pod in running), default=self._default)
-            self._lowest_running_s = self._state.now_s()
-        return name not in self._never_preempting and self.value(name) > min(self._default, self._lowest_running)
+            self._lowest_running_priority = min((pod.priority for pod in running), default=self._default)
+            self._recounted_s = self._state.now_s()
 
     async def refresh(self, name: str) -> None:
         """Read the classes again if `name` is new or they are outdated. Raises ApiError or Unreachable."""
@@ -56,7 +61,8 @@ class Priorities:
 
     async def _read_if_outdated(self, name: str) -> None:
         is_recent = self._state.now_s() - self._read_s < _REFRESH_SECONDS
-        if is_recent and (not name or name in self._values or self.problem):
+        is_known = not name or name in self._values
+        if is_recent and (is_known or self.problem):
             return
         self._read_s = self._state.now_s()
         try:
@@ -72,6 +78,7 @@ class Priorities:
         self._values = {each["metadata"]["name"]: each["value"] for each in classes}
         # If several PriorityClasses are marked as the default, the API server uses the one with the lowest value.
         self._default = min((each["value"] for each in classes if each.get("globalDefault")), default=0)
-        never = [each for each in classes if each.get("preemptionPolicy") == "Never"]
-        self._never_preempting = {each["metadata"]["name"] for each in never}
-        self._never_preempting |= {"" for each in never if each.get("globalDefault")}
+        never_preempting = [each for each in classes if each.get("preemptionPolicy") == "Never"]
+        self._never_preempting = {each["metadata"]["name"] for each in never_preempting}
+        if any(each.get("globalDefault") for each in never_preempting):
+            self._never_preempting.add("")  # A Pod that names no class gets the default one.

@@ -23,8 +23,9 @@ _NAME = re.compile(r"exceeded quota: ([^,]+),")
 def quota_demand(spec: SandboxSpec) -> QuotaDemand:
     """Return the amounts and scopes by which a quota judges the Pod of a valid Sandbox."""
     pod = spec.pod_template.spec if spec.pod_template else {}
-    containers = (*pod.get("containers", ()), *(pod.get("initContainers") or ()))
-    amounts = [spec.resources.to_api(), pod.get("resources"), *(each.get("resources") for each in containers)]
+    containers = [*pod.get("containers", ()), *(pod.get("initContainers") or ())]
+    amounts = [spec.resources.to_api(), pod.get("resources")]
+    amounts += [container.get("resources") for container in containers]
     runtime_class = pod.get("runtimeClassName", spec.runtime_class_name)
     scopes = [runtime_class, pod.get("activeDeadlineSeconds") is None, pod.get("affinity") is None]
     digest = hash(msgspec.json.encode((amounts, scopes), order="sorted"))
@@ -38,45 +39,59 @@ def is_quota_error(message: str) -> bool:
 
 def is_already_exceeded(message: str) -> bool:
     """Return whether a quota error shows more usage than the quota allows, as after the quota was lowered."""
-    return any(amount < 0 for amount in _parse(message)[1].values())
+    _, free = _parse(message)
+    return any(amount < 0 for amount in free.values())
 
 
 def quota_name(message: str) -> str:
     """Return the name of the ResourceQuota in a quota error, or "" if it names none."""
-    return found[1] if (found := _NAME.search(message)) else ""
+    found = _NAME.search(message)
+    return found[1] if found else ""
 
 
 def counts_warm_pod(quota_spec: Mapping[str, Any], pod: PodFacts) -> bool:
     """Return whether a warm Pod is within all scopes of a ResourceQuota."""
-    is_best_effort = not (pod.requests.cpu_millicores or pod.requests.memory_bytes)
-    # A warm Pod never has activeDeadlineSeconds, so the ResourceQuota scope Terminating never applies to it.
-    scopes = {"NotTerminating": "", "BestEffort" if is_best_effort else "NotBestEffort": ""}
+    scopes = _scopes_of(pod)
+    if not all(scope in scopes for scope in quota_spec.get("scopes") or ()):
+        return False
+    selector = quota_spec.get("scopeSelector") or {}
+    for expression in selector.get("matchExpressions") or ():
+        values = tuple(expression.get("values") or ())
+        if not Requirement(expression["scopeName"], expression["operator"], values).holds(scopes):
+            return False
+    return True
+
+
+def _scopes_of(pod: PodFacts) -> dict[str, str]:
+    """Return the quota scopes of a warm Pod, in the form of labels. Only PriorityClass has a value."""
+    # A warm Pod never has activeDeadlineSeconds, so the scope Terminating never applies to it.
+    scopes = {"NotTerminating": ""}
+    if pod.requests.cpu_millicores or pod.requests.memory_bytes:
+        scopes["NotBestEffort"] = ""
+    else:
+        scopes["BestEffort"] = ""
     if pod.warm is not None and pod.warm.priority_class:
         scopes["PriorityClass"] = pod.warm.priority_class
     if pod.repelled_keys:
         scopes["CrossNamespacePodAffinity"] = ""
-    expressions = (quota_spec.get("scopeSelector") or {}).get("matchExpressions") or ()
-    return all(scope in scopes for scope in quota_spec.get("scopes") or ()) and all(
-        Requirement(each["scopeName"], each["operator"], tuple(each.get("values") or ())).holds(scopes)
-        for each in expressions
-    )
+    return scopes
 
 
 def quota_victims(messages: Iterable[str], pods: Sequence[PodFacts]) -> list[PodFacts]:
     """Choose warm Pods to delete so that the Sandboxes with these quota errors fit. Skip those that never would."""
     usages = [_usage(pod) for pod in pods]
-    available = sum(usages, Counter[str]())
-    requested = Counter[str]()
-    needed = Counter[str]()
+    available: Counter[str] = sum(usages, Counter())
+    requested: Counter[str] = Counter()
+    needed: Counter[str] = Counter()
     for message in messages:
         wanted, free = _parse(message)
         excess = Counter({name: requested[name] + amount - free[name] for name, amount in wanted.items()})
         if excess <= available:
             requested += wanted
-            needed |= excess
+            needed |= excess  # The maximum for each resource.
     victims = []
     for pod, usage in zip(pods, usages, strict=True):
-        if needed & usage:
+        if needed & usage:  # The Pod uses a resource that is still needed.
             victims.append(pod)
             needed -= usage
     return victims
@@ -88,24 +103,26 @@ def _parse(message: str) -> tuple[Counter[str], Counter[str]]:
     if found is None:
         return Counter(), Counter()
     try:
-        wanted, used, free = map(_amounts, found.groups())
+        wanted, used, limit = map(_amounts, found.groups())
     except QuantityError:
         return Counter(), Counter()
-    free.subtract(used)
+    free = limit.copy()
+    free.subtract(used)  # Unlike `-`, this keeps negative amounts.
     return wanted, free
 
 
 def _amounts(text: str) -> Counter[str]:
-    amounts = Counter[str]()
+    amounts: Counter[str] = Counter()
     for entry in text.split(","):
-        name, _, quantity = entry.removeprefix("requests.").removeprefix("count/").partition("=")
+        key, _, quantity = entry.partition("=")
+        name = key.removeprefix("requests.").removeprefix("count/")
         amounts[name] = cpu_millicores(quantity) if name in {"cpu", "limits.cpu"} else whole_bytes(quantity)
     return amounts
 
 
 def _usage(pod: PodFacts) -> Counter[str]:
     requests = pod.requests
-    limits = pod.warm.limits if pod.warm else pod.requests
+    limits = pod.warm.limits if pod.warm else requests
     usage = Counter({"pods": 1, **dict(requests.extended)})
     for prefix, amounts in (("", requests), ("limits.", limits)):
         usage[f"{prefix}cpu"] = amounts.cpu_millicores

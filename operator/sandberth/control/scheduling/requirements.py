@@ -25,7 +25,7 @@ from sandberth.kube.resources.poddecoding import spec_images
 from sandberth.kube.resources.podrequests import PodSpecError, spec_requests
 from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
-_MAX_CLAIMS = 16  # Placement reads at most this many PersistentVolumeClaims; kube-scheduler checks the rest.
+_MAX_CLAIMS_READ = 16  # kube-scheduler checks any further PersistentVolumeClaims.
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +44,14 @@ class Validator:
     async def validate(self, sandbox: Sandbox) -> Verdict:
         """Validate a Sandbox. Raises ApiError or Unreachable if an object that it refers to cannot be read."""
         is_on_host = uses_host_network(sandbox.spec)
-        if is_on_host and (network := self._state.networks.network_for(sandbox)) is not names.Network.OPEN:
-            return Verdict(None, f"hostNetwork cannot be used with network {network}, because no policy applies to it")
+        if is_on_host:
+            network = self._state.networks.network_for(sandbox)
+            if network is not names.Network.OPEN:
+                message = f"hostNetwork cannot be used with network {network}, because no policy applies to it"
+                return Verdict(None, message)
         problems = sandbox_refusals(sandbox)
         if problems:
+            # Reading which host features are allowed costs a request, so it is done only now.
             problems = sandbox_refusals(sandbox, await self._allowed_host_features())
         if problems:
             return Verdict(None, "; ".join(problems))
@@ -58,11 +62,13 @@ class Validator:
             requirements = requirements_of(sandbox.spec, runtime_class, volumes, namespace=sandbox.namespace)
         except PodSpecError as error:
             return Verdict(None, str(error))
-        return Verdict(requirements, depends_on_other_objects=runtime_class is not None or bool(claims) or is_on_host)
+        depends_on_other_objects = runtime_class is not None or bool(claims) or is_on_host
+        return Verdict(requirements, depends_on_other_objects=depends_on_other_objects)
 
     async def _allowed_host_features(self) -> frozenset[str]:
-        own = await self._state.api.get(namespace_path(self._state.settings.namespace))
-        annotations = (own or {"metadata": {}})["metadata"].get("annotations") or {}
+        namespace = await self._state.api.get(namespace_path(self._state.settings.namespace))
+        metadata = namespace["metadata"] if namespace else {}
+        annotations = metadata.get("annotations") or {}
         return parse_host_features(annotations.get(names.HOST_FEATURES_ANNOTATION))
 
     async def volumes(self, namespace: str, claims: list[str]) -> tuple[tuple[Term, ...], ...]:
@@ -71,16 +77,17 @@ class Validator:
         kube-scheduler makes the final check, but knowing the affinity avoids trying unsuitable nodes one by one.
         """
         found: list[tuple[Term, ...]] = []
-        for name in claims[:_MAX_CLAIMS]:
-            claim = await self._if_readable(claim_path(namespace, name))
+        for name in claims[:_MAX_CLAIMS_READ]:
+            claim = await self._get_if_permitted(claim_path(namespace, name))
             volume_name = (claim.get("spec") or {}).get("volumeName")
-            if volume_name:
-                terms = volume_terms(await self._if_readable(volume_path(volume_name)))
-                if terms is not None:
-                    found.append(terms)
+            if not volume_name:
+                continue
+            volume = await self._get_if_permitted(volume_path(volume_name))
+            if (terms := volume_terms(volume)) is not None:
+                found.append(terms)
         return tuple(found)
 
-    async def _if_readable(self, path: str) -> dict[str, Any]:
+    async def _get_if_permitted(self, path: str) -> dict[str, Any]:
         try:
             return await self._state.api.get(path) or {}
         except ApiError as error:
@@ -122,12 +129,12 @@ def requirements_of(
         raise PodSpecError(f"podTemplate.spec: {error}") from error
     _reject_negative(requests)
     cpu = spec.resources.cpu
-    size = spec.resources.memory
+    memory = spec.resources.memory
     overhead = runtime_class.pod_overhead if runtime_class is not None else {}
     return Requirements(
         nominal=Resources(
             requests.cpu_millicores if cpu is None else cpu_millicores(cpu),
-            requests.memory_bytes if size is None else whole_bytes(size),
+            requests.memory_bytes if memory is None else whole_bytes(memory),
         ),
         requests=requests,
         divides_cpu=spec.image is not None,

@@ -1,5 +1,6 @@
 """Chooses a warm Pod for a Sandbox, or says why there is none. This module reserves no Pod."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from sandberth.control.cache.cluster import State
@@ -23,7 +24,8 @@ from sandberth.kube.resources.podrequests import PodSpecError
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
-_NAMED_FIELDS = 5
+_MAX_FIELDS_NAMED = 5
+_OTHER_IMAGE_DISTANCE = 10  # A different image outweighs several other differences.
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,19 +71,25 @@ def find_warm_pod(
 
 def has_ready_pod(state: State, sandbox: Sandbox) -> bool:
     """Return whether a pool has a ready Pod with a Sandbox's spec. Other rules may still keep the Sandbox from it."""
-    pools = state.warm.pools.get(sandbox.namespace, {}).values()
-    shapes = ((each, _closest_shape(state, sandbox, each)) for each in pools)
-    return any(shape is not None and state.warm.ready(cached.pool, shape.digest) for cached, shape in shapes)
+    for cached in state.warm.pools.get(sandbox.namespace, {}).values():
+        shape = _closest_shape(state, sandbox, cached)
+        if shape is not None and state.warm.ready(cached.pool, shape.digest):
+            return True
+    return False
 
 
 def template_shape(state: State, cached: CachedPool) -> Shape | None:
     """Return the fields of a pool's template that a Sandbox must match, or None if the template is invalid."""
-    version, shape = cached.shape or (None, None)
-    return shape if version == template_version(state, cached) else _shape(state, cached.pool.sandbox, cached)
+    current_version = template_version(state, cached)
+    if cached.shape is not None:
+        version, shape = cached.shape
+        if version == current_version:
+            return shape
+    return _shape(state, cached.pool.sandbox, cached)
 
 
 def template_version(state: State, cached: CachedPool) -> TemplateVersion:
-    """Return what a pool's new Pods depend on. A new minimum of the namespace changes them like an edit."""
+    """Return what a pool's new Pods depend on. A change of the namespace's minimum network counts like an edit."""
     return TemplateVersion(cached.pool.metadata.generation, state.networks.network_for(cached.pool.sandbox))
 
 
@@ -94,7 +102,7 @@ def _shape(state: State, sandbox: Sandbox, cached: CachedPool) -> Shape | None:
 
 
 def _closest_shape(state: State, sandbox: Sandbox, cached: CachedPool) -> Shape | None:
-    """Return a Sandbox's shape. One that only idles accepts the idle command of any release, as the pool has it."""
+    """Return a Sandbox's shape. If it only idles, it takes the pool's idle command, from whichever release."""
     if sandbox.spec.command not in IDLE_COMMANDS or cached.pool.spec.on_claim:
         return _shape(state, sandbox, cached)
     in_template = cached.pool.spec.template.spec.command
@@ -103,9 +111,10 @@ def _closest_shape(state: State, sandbox: Sandbox, cached: CachedPool) -> Shape 
     # Begin with the one in the pool's template, because only the pool's older warm Pods can have another.
     for command in sorted(IDLE_COMMANDS, key=lambda command: command != in_template):
         spec = sandbox.spec.model_copy(update={"command": command})
-        shapes.append(shape := _shape(state, sandbox.model_copy(update={"spec": spec}), cached))
+        shape = _shape(state, sandbox.model_copy(update={"spec": spec}), cached)
         if shape is None or state.warm.ready(cached.pool, shape.digest):
             return shape
+        shapes.append(shape)
     return shapes[0]
 
 
@@ -118,34 +127,58 @@ def _find_in(
         return Miss(cached, MissReason.UNSUPPORTED, "the pod template is invalid", distance=1000)
     ready = state.warm.ready(cached.pool, shape.digest)
     if not ready and shape.digest != template.digest and not _has_pod(state, cached, shape):
-        fields = shape.differences(template)
-        detail = f"it differs from the template in {shape.describe_differences(template, _NAMED_FIELDS)}"
-        return Miss(cached, MissReason.DIFFERENT, detail, distance=1 + len(fields) + 10 * ("spec.image" in fields))
+        return _miss_by_difference(cached, shape, template)
     if (unsupported := _unsupported(state, sandbox, cached)) is not None:
         return Miss(cached, MissReason.UNSUPPORTED, unsupported, distance=1)
+
     preferred = requirements.preferred_node
     parameters = state.flags.parameters
     now_s = state.now_s()
-    offer = Offer(
-        ready if preferred is None else ready.keys() & {preferred},
-        lambda node: node.facts.uid not in excluded and admits_claim(node, requirements, parameters, now_s),
-    )
-    request = state.request(replace(requirements, images=()), offer=offer)  # A warm Pod already has its images.
-    decision = choose(request)
-    if decision.chosen is None:
-        where = "" if preferred is None else " on spec.placement.preferredNode"
-        nodes = filter(None, map(state.fleet.by_name, ready))
-        if any(exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False) for node in nodes):
-            where += " below the memory ceiling"
-        return Miss(cached, MissReason.NO_READY_POD, f"no Pod was ready{where}")
-    node = decision.chosen.node
-    if preferred is None and (tier := tier_of(node, request)) != BEST_TIER:
-        cold_request = state.request(requirements, excluded)
-        cold = choose(cold_request)
-        if cold.chosen is not None and tier_of(cold.chosen.node, cold_request) < tier:
-            return Miss(cached, MissReason.NO_READY_POD, "Pods were ready only on nodes that are used as a last resort")
+
+    def can_claim_on(node: Node) -> bool:
+        return node.facts.uid not in excluded and admits_claim(node, requirements, parameters, now_s)
+
+    node_names = ready if preferred is None else ready.keys() & {preferred}
+    without_images = replace(requirements, images=())  # A warm Pod already has its images.
+    request = state.request(without_images, offer=Offer(node_names, can_claim_on))
+    choice = choose(request)
+    if choice.chosen is None:
+        return Miss(cached, MissReason.NO_READY_POD, _no_ready_pod_detail(state, ready, requirements, now_s))
+    node = choice.chosen.node
+    if preferred is None and _is_cold_start_better(state, tier_of(node, request), requirements, excluded):
+        return Miss(cached, MissReason.NO_READY_POD, "Pods were ready only on nodes that are used as a last resort")
     network = state.networks.network_for(sandbox)
-    return Hit(cached, min(ready[node.facts.name].values(), key=slot_of), decision, node, shape.digest, network)
+    oldest = min(ready[node.facts.name].values(), key=slot_of)
+    return Hit(cached, oldest, choice, node, shape.digest, network)
+
+
+def _miss_by_difference(cached: CachedPool, shape: Shape, template: Shape) -> Miss:
+    fields = shape.differences(template)
+    distance = 1 + len(fields)
+    if "spec.image" in fields:
+        distance += _OTHER_IMAGE_DISTANCE
+    detail = f"it differs from the template in {shape.describe_differences(template, _MAX_FIELDS_NAMED)}"
+    return Miss(cached, MissReason.DIFFERENT, detail, distance)
+
+
+def _no_ready_pod_detail(state: State, node_names: Iterable[str], requirements: Requirements, now_s: float) -> str:
+    detail = "no Pod was ready"
+    if requirements.preferred_node is not None:
+        detail += " on spec.placement.preferredNode"
+    for name in node_names:
+        node = state.fleet.by_name(name)
+        if node is not None and exceeds_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False):
+            return f"{detail} below the memory ceiling"
+    return detail
+
+
+def _is_cold_start_better(state: State, warm_tier: int, requirements: Requirements, excluded: frozenset[str]) -> bool:
+    """Return whether a new Pod would get a node of a better tier than the warm Pod's."""
+    if warm_tier == BEST_TIER:
+        return False
+    request = state.request(requirements, excluded)
+    chosen = choose(request).chosen
+    return chosen is not None and tier_of(chosen.node, request) < warm_tier
 
 
 def _has_pod(state: State, cached: CachedPool, shape: Shape) -> bool:

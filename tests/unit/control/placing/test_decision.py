@@ -8,21 +8,20 @@ from random import Random
 import pytest
 
 from sandberth.control.cache.networks import NetworkObstacle
-from sandberth.control.sandboxes.placing.decision import (
+from sandberth.control.sandboxes.placing.actions import (
     Bind,
     Claim,
-    ClusterInputs,
     Create,
     CreateUnbound,
     Delegate,
     RecordColdStart,
     Replace,
-    SandboxInputs,
     Until,
     Wait,
-    decide,
-    unbound_pod,
 )
+from sandberth.control.sandboxes.placing.decision import decide
+from sandberth.control.sandboxes.placing.inputs import ClusterInputs, NewPodInputs, SandboxInputs
+from sandberth.control.sandboxes.placing.manifests import unbound_pod
 from sandberth.control.sandboxes.status import Stamp, waiting_status
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.control.scheduling.warmstart import Hit, Miss
@@ -59,10 +58,20 @@ def a_full_fleet():
     return fleet
 
 
+def inputs_of(sandbox, **fields):
+    """Return a Sandbox's inputs, with each of these fields set in the one part that has it."""
+    inputs = SandboxInputs(NewPodInputs(requirements=requirements_of(sandbox.spec)))
+    parts = [inputs, inputs.new_pod, inputs.obstacles, inputs.unbound, inputs.admission, inputs.queue, inputs.failures]
+    for name, value in fields.items():
+        [part] = [each for each in parts if hasattr(each, name)]
+        setattr(part, name, value)
+    return inputs
+
+
 def action(sandbox=None, fleet=None, settings=None, *, seed=0, **inputs):
     sandbox = sandbox or a_sandbox()
     cluster = ClusterInputs(fleet or a_fleet(), Parameters(), settings or Settings(), Random(seed), NOW_S)
-    return decide(sandbox, SandboxInputs(requirements=requirements_of(sandbox.spec), **inputs), cluster)
+    return decide(sandbox, inputs_of(sandbox, **inputs), cluster)
 
 
 def test_sandbox_gets_a_pod_on_the_node_with_the_least_load_and_nothing_is_reserved_yet():
@@ -78,7 +87,7 @@ def test_sandbox_gets_a_pod_on_the_node_with_the_least_load_and_nothing_is_reser
 # Each rule is given together with all later ones, and must win over them.
 RULES = [
     ({"backoff_seconds": 3.0}, None, Until.CURRENT_BACKOFF),
-    ({"network_obstacle": NO_POLICY}, PlacedReason.NETWORK_POLICY_MISSING, Until.TIMER),
+    ({"network_policies": NO_POLICY}, PlacedReason.NETWORK_POLICY_MISSING, Until.TIMER),
     ({"spec_problem": "spec.image: wrong"}, PlacedReason.INVALID_POD, Until.NEW_BACKOFF),
     ({"webhook_failure": "failed calling webhook"}, PlacedReason.REFUSED_BY_POLICY, Until.NEW_BACKOFF),
     ({"quota_rejection": "exceeded quota: q"}, PlacedReason.QUOTA_EXCEEDED, Until.QUOTA),
@@ -87,15 +96,22 @@ RULES = [
 
 
 @pytest.mark.parametrize("first", range(len(RULES)))
-def test_first_obstacle_names_the_reason_and_what_ends_the_wait(first):
-    wait = action(**{name: value for inputs, _, _ in RULES[first:] for name, value in inputs.items()})
+def test_first_obstacle_decides_the_reason_and_what_ends_the_wait(first):
+    _, reason, until = RULES[first]
+    all_inputs = {}
+    for inputs, _, _ in RULES[first:]:
+        all_inputs |= inputs
 
-    assert (wait.reason, wait.until) == RULES[first][1:]
+    wait = action(**all_inputs)
+
+    assert (wait.reason, wait.until) == (reason, until)
 
 
 @pytest.mark.parametrize(("inputs", "reason", "until"), RULES)
 def test_warm_pod_helps_only_against_a_lack_of_quota_or_nodes(inputs, reason, until):
-    assert isinstance(action(warm_pod=HIT, **inputs), Claim if until in {Until.QUOTA, Until.ROOM} else Wait)
+    expected = Claim if until in {Until.QUOTA, Until.ROOM} else Wait
+
+    assert isinstance(action(warm_pod=HIT, **inputs), expected)
 
 
 @pytest.mark.parametrize(
@@ -112,7 +128,7 @@ def test_cold_start_is_recorded_first_only_if_another_leader_could_claim_a_warm_
 
 
 def test_brief_network_obstacle_sets_a_timer_and_writes_no_status():
-    wait = action(network_obstacle=replace(NO_POLICY, is_brief=True))
+    wait = action(network_policies=replace(NO_POLICY, is_brief=True))
 
     assert (wait.reason, wait.retry_seconds) == (None, 5.0)
 
@@ -131,7 +147,7 @@ def test_sandbox_that_still_waits_for_the_same_reason_keeps_its_message(reason, 
     assert (wait.reason, wait.message, wait.until) == (reason, "as before", until)
 
 
-def test_sandbox_behind_its_like_is_tried_as_long_as_its_status_gives_no_reason():
+def test_sandbox_behind_an_equal_one_is_tried_as_long_as_its_status_gives_no_reason():
     assert action(fleet=a_full_fleet(), has_equal_ahead=True).until is Until.ROOM
 
 
@@ -169,7 +185,7 @@ def test_sandbox_with_contradictory_architectures_keeps_waiting_without_a_timer(
     assert (wait.reason, wait.retry_seconds) == (PlacedReason.NO_ELIGIBLE_NODE, inf)
 
 
-def test_our_scheduler_gets_only_pods_that_need_it_and_have_no_rule_that_it_cannot_enforce():
+def test_optional_scheduler_gets_only_pods_that_need_it_and_have_no_rule_that_it_cannot_enforce():
     ours = Settings(scheduler_name="sandberth")
     spread = a_sandbox(topologySpreadConstraints=SPREAD)
     pinned = a_sandbox(placement={"preferredNode": "node-a"}, topologySpreadConstraints=SPREAD)
@@ -185,7 +201,7 @@ def test_sandbox_that_kube_scheduler_could_not_bind_says_so_and_looks_again_when
     wait = action(
         excluded=frozenset({"uid-of-node-a"}),
         was_unschedulable=True,
-        last_node_failure="not bound to node-a",
+        last_message="not bound to node-a",
         recheck_seconds=15.0,
     )
 
@@ -198,9 +214,9 @@ def test_sandbox_that_kube_scheduler_could_not_bind_says_so_and_looks_again_when
     [({}, "linux"), ({"os": {"name": "windows"}}, "windows"), ({"nodeSelector": {OS: "windows"}}, "windows")],
 )
 def test_sandbox_is_placed_only_on_nodes_with_its_operating_system(pod, node):
-    choice = action(
-        a_sandbox(**pod), a_fleet(*(a_node(name, labels={OS: name}) for name in ("linux", "windows")))
-    ).choice
+    fleet = a_fleet(a_node("linux", labels={OS: "linux"}), a_node("windows", labels={OS: "windows"}))
+
+    choice = action(a_sandbox(**pod), fleet).choice
 
     assert [each.node.facts.name for each in choice.candidates] == [node]
 
@@ -216,16 +232,16 @@ def test_node_with_a_prefer_no_schedule_taint_is_used_last_unless_the_taint_is_t
 
 
 @pytest.mark.parametrize(
-    ("sandbox", "words"),
+    ("sandbox", "expected"),
     [
         (a_sandbox(os={"name": "windows"}), "the operating system windows"),
         (a_sandbox({"example.com/gpu": 2}), "2 free example.com/gpu"),
     ],
 )
-def test_message_of_a_waiting_sandbox_names_what_the_nodes_lack(sandbox, words):
-    assert (
-        words in action(sandbox, a_fleet(a_node(allocatable=an_allocatable(extended={"example.com/gpu": 1})))).message
-    )
+def test_message_of_a_waiting_sandbox_names_what_the_nodes_lack(sandbox, expected):
+    fleet = a_fleet(a_node(allocatable=an_allocatable(extended={"example.com/gpu": 1})))
+
+    assert expected in action(sandbox, fleet).message
 
 
 @pytest.mark.parametrize("settings", [Settings(scheduler_name="sandberth"), Settings(scheduler_after_seconds=0.0)])
@@ -238,7 +254,7 @@ def test_sandbox_is_not_left_to_a_kube_scheduler_that_would_ignore_the_memory_ce
     fleet.accept_report(a_report(sequence=2, used=a_size(0, 30 * GIB)), NOW_S)
     cluster = ClusterInputs(fleet, Parameters(mode=AccountingMode.OPTIMISTIC), settings, Random(0), NOW_S)
 
-    wait = decide(sandbox, SandboxInputs(requirements=requirements_of(sandbox.spec)), cluster)
+    wait = decide(sandbox, inputs_of(sandbox), cluster)
 
     assert "1 MemoryCeiling" in wait.message
     assert ("an autoscaler may add no node" in wait.message) == (not settings.scheduler_name)
@@ -253,12 +269,12 @@ MARKED = {"conditions": [{"type": "PodScheduled", "status": "False", "reason": "
 def an_unbound_pod(status=None, **admitted):
     sandbox = a_sandbox()
     cluster = ClusterInputs(a_fleet(), Parameters(), Settings(), Random(0), NOW_S)
-    pod = unbound_pod(sandbox, SandboxInputs(requirements=requirements_of(sandbox.spec)), cluster)
+    pod = unbound_pod(sandbox, inputs_of(sandbox).new_pod, cluster)
     return convert_pod(pod | {"spec": pod["spec"] | admitted, "status": status or {}})
 
 
-def after_waiting(sandbox=None, fleet=None, **inputs):
-    return action(sandbox, fleet or a_full_fleet(), ASKING, **{"waited_seconds": 2.0, "may_bind": True, **inputs})
+def after_waiting(sandbox=None, fleet=None, *, waited_seconds=2.0, may_bind=True, **inputs):
+    return action(sandbox, fleet or a_full_fleet(), ASKING, waited_seconds=waited_seconds, may_bind=may_bind, **inputs)
 
 
 @pytest.mark.parametrize(
@@ -267,7 +283,7 @@ def after_waiting(sandbox=None, fleet=None, **inputs):
         (a_sandbox(), {}, CreateUnbound),
         (waiting(PlacedReason.NO_ELIGIBLE_NODE), {"has_equal_ahead": True}, CreateUnbound),
         (a_sandbox(), {"waited_seconds": 0.5}, Wait),
-        (a_sandbox(), {"has_too_many_unbound": True}, Wait),
+        (a_sandbox(), {"is_at_limit": True}, Wait),
         (a_sandbox(), {"may_bind": False}, Delegate),
         (a_sandbox(), {"can_preempt": True}, Delegate),
         (a_sandbox(topologySpreadConstraints=SPREAD), {}, Delegate),
@@ -294,7 +310,7 @@ def test_no_node_is_asked_for_while_the_pod_waits_for_a_gate_or_for_others_to_st
     sandbox = a_sandbox()
     fleet = a_fleet()
     fleet.set_settings(fleet.by_name("node-a").facts.uid, NodeSettings(max_starting=0))
-    inputs = SandboxInputs(requirements=requirements_of(sandbox.spec), waited_seconds=2.0, may_bind=True)
+    inputs = inputs_of(sandbox, waited_seconds=2.0, may_bind=True)
     wait = decide(sandbox, inputs, ClusterInputs(fleet, Parameters(starting_cap=1), ASKING, Random(0), NOW_S))
     assert (wait.until, wait.retry_seconds) == (Until.ROOM, 10.0)
 
@@ -303,7 +319,7 @@ def test_sandbox_that_fits_no_node_asks_for_one_although_the_nodes_also_have_too
     sandbox = a_sandbox()
     fleet = a_full_fleet()
     fleet.set_settings(fleet.by_name("node-a").facts.uid, NodeSettings(max_starting=0))
-    inputs = SandboxInputs(requirements=requirements_of(sandbox.spec), waited_seconds=2.0, may_bind=True)
+    inputs = inputs_of(sandbox, waited_seconds=2.0, may_bind=True)
 
     asked = decide(sandbox, inputs, ClusterInputs(fleet, Parameters(starting_cap=1), ASKING, Random(0), NOW_S))
 

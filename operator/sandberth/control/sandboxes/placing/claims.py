@@ -44,12 +44,12 @@ _RESYNC_AFTER_SECONDS = 0.3
 _WARM_POD_POLL_SECONDS = 2.0
 # A Sandbox gives up a warm Pod if the patch that transfers the Pod to it keeps failing for this long. The Sandbox's
 # status already says Running during that time, and must not mislead clients for long.
-_HAND_OVER_SECONDS = 30.0
+_MAX_HAND_OVER_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True)
 class Claims:
-    """Is all that the Sandbox controller knows of warm pools. Its requests raise ApiError and Unreachable."""
+    """The Sandbox controller's only access to warm pools. Its requests raise ApiError and Unreachable."""
 
     _state: State
     _reader: Reader
@@ -58,10 +58,11 @@ class Claims:
     _lifetime: Lifetime
 
     async def find(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
-        """Return the warm Pod that a Sandbox may take, or why there is none. Return None if it looks for none."""
+        """Return the warm Pod that a Sandbox may take, or why there is none. Return None if no pool is to be used."""
         claim = work.notes.claim
         placement = work.status.placement or Decision()
-        if (placement.cold_attempt or 0) > placement.attempt:
+        is_cold_start_recorded = (placement.cold_attempt or 0) > placement.attempt
+        if is_cold_start_recorded:
             return None
         if claim.hit is not None and claim.hit_version == work.seen.resource_version:
             # Keep the warm Pod chosen earlier, because the request that writes this choice to the Sandbox's status got
@@ -75,7 +76,8 @@ class Claims:
         return found
 
     async def record_cold_start(self, work: Work) -> None:
-        placement = (work.status.placement or Decision()).model_copy(update={"cold_attempt": work.next_attempt})
+        placement = work.status.placement or Decision()
+        placement = placement.model_copy(update={"cold_attempt": work.next_attempt})
         await self._writer.write(work, work.status.model_copy(update={"placement": placement}))
 
     def has_warm_pods(self) -> bool:
@@ -111,10 +113,13 @@ class Claims:
         sandbox = work.sandbox
         if not has_ready_pod(state, sandbox):
             return False
-        requirements = (await Validator(state).validate(sandbox)).requirements
+        verdict = await Validator(state).validate(sandbox)
         excluded = work.notes.excluded.refresh(state.fleet.nodes, work.now_s, sandbox.spec)
         excluded |= self._waits.kept_for_others(work.uid)
-        return requirements is not None and isinstance(await self._choose_pod(work, requirements, excluded), Hit)
+        if verdict.requirements is None:
+            return False
+        found = await self._choose_pod(work, verdict.requirements, excluded)
+        return isinstance(found, Hit)
 
     async def _choose_pod(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
         """Choose a warm Pod that obeys the rules of a cold start, including those that only the API server knows.
@@ -124,7 +129,7 @@ class Claims:
         """
         state = self._state
         sandbox = work.sandbox
-        template = work.sandbox.spec.pod_template
+        template = sandbox.spec.pod_template
         found = find_warm_pod(state, sandbox, requirements, excluded)
         if isinstance(found, Hit) and work.notes.claim.rejection:
             return Miss(found.cached, MissReason.CLAIM_REJECTED, work.notes.claim.rejection)
@@ -151,8 +156,8 @@ class Claims:
         parameters = state.flags.parameters
         record = decision_record(hit.decision, number, parameters, work.now)
         record = record.model_copy(update={"pool": pool, "pod_uid": hit.pod.uid})
-        message = f"warm start from pool {pool}; {placed_message(hit.decision, parameters, requirements, ())}"
-        message = "; ".join([message, *work.network_notes(hit.pod)])
+        why_this_node = placed_message(hit.decision, parameters, requirements, ignored=())
+        message = "; ".join([f"warm start from pool {pool}", why_this_node, *work.network_notes(hit.pod)])
         status = statuses.pod_status(
             work.status,
             hit.pod,
@@ -211,22 +216,31 @@ class Claims:
             return await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
         began_s = work.notes.claim.hand_over.start(pod.uid, work.now_s)
         try:
-            patch = claim_patch(work.sandbox, work.status.attempt, pod, datetime.fromtimestamp(state.wall_s(), UTC))
+            now = datetime.fromtimestamp(state.wall_s(), UTC)
+            patch = claim_patch(work.sandbox, work.status.attempt, pod, now)
             claimed = convert_pod(await state.api.patch_pod(pod, patch))
         except (ApiError, Unreachable, ProgramError) as error:
-            is_final = isinstance(error, ProgramError) or (isinstance(error, ApiError) and error.is_definite_refusal)
-            if is_final or work.now_s - began_s > _HAND_OVER_SECONDS:
+            is_rejected = isinstance(error, ApiError) and error.is_definite_refusal
+            is_overdue = work.now_s - began_s > _MAX_HAND_OVER_SECONDS
+            if isinstance(error, ProgramError) or is_rejected or is_overdue:
                 return await self._withdraw(work, pod, f"the claim of Pod {pod.name} failed: {error}")
             await self._reader.read_claimed_pod(work)
             raise
         work.notes.claim.claimed_s = state.now_s()
-        state.warm.claims.add_claim(state.now_s())
-        state.metrics.pool_hits.inc()
-        if pod.warm is not None and (cached := state.warm.pools.get(pod.namespace, {}).get(pod.warm.pool_name)):
-            cached.hits += 1
-            state.warm.notify(cached.pool.uid)
+        self._count_hit(pod)
         state.stores.pods.observe(claimed, in_stream=False)
         return DONE
+
+    def _count_hit(self, pod: PodFacts) -> None:
+        state = self._state
+        state.warm.claims.add_claim(state.now_s())
+        state.metrics.pool_hits.inc()
+        if pod.warm is None:
+            return
+        cached = state.warm.pools.get(pod.namespace, {}).get(pod.warm.pool_name)
+        if cached is not None:
+            cached.hits += 1
+            state.warm.notify(cached.pool.uid)
 
     async def _withdraw(self, work: Work, pod: PodFacts, message: str) -> Result:
         """Delete the warm Pod if it is unchanged, so that no leader can still claim it, and end the attempt."""
@@ -238,15 +252,19 @@ class Claims:
         return await self._give_up(work, message)
 
     async def _give_up(self, work: Work, message: str) -> Result:
-        return await self._lifetime.end_attempt(work, Ending(Cause.WITHDRAWN, may_have_run=False, what=message), None)
+        ending = Ending(Cause.WITHDRAWN, may_have_run=False, what=message)
+        return await self._lifetime.end_attempt(work, ending, None)
 
     async def remind_kubelet(self, work: Work, pod: PodFacts) -> Result:
         """Patch a claimed Pod again, so that a kubelet which missed the claim does not wait for its next sync."""
-        if pod.claimed is None or not pod.claimed.needs_resync or pod.terminal or pod.deleting:
+        needs_resync = pod.claimed is not None and pod.claimed.needs_resync
+        if not needs_resync or pod.terminal or pod.deleting:
             return DONE
-        if work.notes.claim.claimed_s is None:
-            work.notes.claim.claimed_s = work.now_s
-        if (seconds_left := work.notes.claim.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()) > 0:
+        claim = work.notes.claim
+        if claim.claimed_s is None:
+            claim.claimed_s = work.now_s
+        seconds_left = claim.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()
+        if seconds_left > 0:
             return Result(seconds_left)
         changed = convert_pod(await self._state.api.patch_pod(pod, resync_patch(pod)))
         self._state.stores.pods.observe(changed, in_stream=False)

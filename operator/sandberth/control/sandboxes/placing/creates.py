@@ -8,7 +8,7 @@ from pydantic import ValidationError
 
 from sandberth.control.cache.admissionhistory import is_avoidable
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes.placing.decision import Wait, rejected
+from sandberth.control.sandboxes.placing.actions import Wait, rejected
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
@@ -43,20 +43,26 @@ class Creates:
             return rejected(rejection_reason(answer.error), answer.error.message, work.notes.placing.requirements)
         except NameTaken as taken:
             return rejected(PlacedReason.POD_NAME_TAKEN, str(taken), work.notes.placing.requirements)
-        except Unanswered as error:
-            self._waits.forget(work.uid)
-            request = work.notes.attempts.open_request
-            result = Result(self._waits.pause_after_create(request, error.error))
-            if request is None or not request.is_overdue(self._state.now_s()):
-                return result
-            message = f"the {_request_of(work)} is not answered, the same one is sent again: {error}"
-            return min(result, await self._report_unanswered(work, message))
+        except Unanswered as unanswered:
+            return await self._schedule_retry(work, unanswered)
         work.notes.backoff.forget_rejections()
         self._waits.for_quota.remove(work.uid)
-        return pod if pod is not None and pod.unbound is None and self._reader.is_unchanged(work) else REQUEUE
+        if pod is None or pod.unbound is not None:
+            return REQUEUE
+        return pod if self._reader.is_unchanged(work) else REQUEUE
+
+    async def _schedule_retry(self, work: Work, unanswered: Unanswered) -> Result:
+        self._waits.forget(work.uid)
+        request = work.notes.attempts.open_request
+        retry = Result(self._waits.pause_after_create(request, unanswered.error))
+        if request is None or not request.is_overdue(self._state.now_s()):
+            return retry
+        message = f"the {_request_kind(work)} is not answered, the same one is sent again: {unanswered}"
+        written = await self._report_unanswered(work, message)
+        return min(retry, written)
 
     def _adapt(self, work: Work, error: ApiError) -> bool:
-        """Return whether the next Pod is built in another way, so that it need not wait for a backoff."""
+        """Note how the next Pod can avoid this rejection. Return whether it can, and so needs no backoff."""
         notes = work.notes.placing
         if needs_non_root(work.sandbox, work.run_as(self._state.settings.run_as), error):
             notes.root_is_forbidden = True
@@ -74,12 +80,11 @@ class Creates:
         sending = asyncio.ensure_future(self._binder.send(work.uid, attempts))
         try:
             done, _ = await asyncio.wait({sending}, timeout=_REPORT_SILENCE_AFTER_SECONDS)
-            # Report in the Sandbox's status that creating the Pod is slow, unless that would overwrite the reason why
-            # an earlier create request was rejected.
+            # The report must not overwrite the reason why an earlier create was rejected.
             if not done and not work.notes.backoff.rejections:
-                # A failure to report the slow create in the status must not stop the wait for the create's response.
+                # A failed report must not end the wait for the response.
                 with suppress(SandberthError):
-                    await self._report_unanswered(work, f"the {_request_of(work)} is not answered yet")
+                    await self._report_unanswered(work, f"the {_request_kind(work)} is not answered yet")
             return await sending
         finally:
             sending.cancel()
@@ -105,6 +110,6 @@ class Creates:
             work.sandbox = sandbox
 
 
-def _request_of(work: Work) -> str:
+def _request_kind(work: Work) -> str:
     request = work.notes.attempts.open_request
     return "binding" if request is not None and request.binds_pod_uid else "create"

@@ -1,0 +1,112 @@
+"""Describes the actions that `decide` can return. `placer.py` carries them out."""
+
+from dataclasses import dataclass
+from enum import Enum, auto
+from math import inf
+from typing import Any
+
+from sandberth.control.scheduling.warmstart import Hit
+from sandberth.core.placement.choice import NodeChoice
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.kube.names import PlacedReason
+from sandberth.kube.resources.pods import PodFacts
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """Take a warm Pod."""
+
+    hit: Hit
+    requirements: Requirements
+
+
+@dataclass(frozen=True, slots=True)
+class RecordColdStart:
+    """Write that this attempt takes no warm Pod, so that another leader cannot claim one too. Then decide again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Create:
+    """Reserve room on the chosen node, and create the Pod there."""
+
+    node: Node
+    pod: dict[str, Any]
+    requirements: Requirements
+    choice: NodeChoice
+
+
+@dataclass(frozen=True, slots=True)
+class CreateUnbound:
+    """Create the Pod without a node and without a reservation. Then decide again."""
+
+    pod: dict[str, Any]
+    requirements: Requirements
+
+
+@dataclass(frozen=True, slots=True)
+class Bind:
+    """Reserve room on the chosen node, and bind the unbound Pod to it."""
+
+    node: Node
+    pod: PodFacts
+    requirements: Requirements
+    choice: NodeChoice
+
+
+@dataclass(frozen=True, slots=True)
+class Replace:
+    """Delete the unbound Pod. The next attempt makes another."""
+
+    pod: PodFacts
+    why: str
+    is_ineffective: bool = False  # The Pod is up to date, but cannot get the Sandbox a node.
+
+
+@dataclass(frozen=True, slots=True)
+class ReplaceForNode:
+    """Delete the unbound Pod, because a node has room now and only kube-scheduler can bind the Sandbox's Pod."""
+
+    node: Node
+    pod: PodFacts
+    requirements: Requirements
+
+
+@dataclass(frozen=True, slots=True)
+class Delegate:
+    """Create the Pod without a node, so that kube-scheduler chooses one."""
+
+    pod: dict[str, Any]
+    choice: NodeChoice | None
+
+
+class Until(Enum):
+    """What ends a wait, besides its timer and a change of the Sandbox."""
+
+    TIMER = auto()  # Nothing else does. The Sandbox leaves the queues, so that it blocks nobody.
+    NEW_BACKOFF = auto()  # Its Pod is or would be rejected, so it pauses, for longer each time.
+    CURRENT_BACKOFF = auto()
+    QUOTA = auto()  # It joins the queue for quota.
+    ROOM = auto()  # It joins the queue for nodes. The wait must have requirements, and a reason of WAITS_FOR_NODE.
+    ITS_TURN = auto()  # It stays where it is in the queue for nodes.
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Get no Pod yet, and say why in the status. Without a reason the status is not written."""
+
+    reason: PlacedReason | None
+    message: str = ""
+    until: Until = Until.TIMER
+    retry_seconds: float = 10.0
+    requirements: Requirements | None = None
+    choice: NodeChoice | None = None
+    mark: PodFacts | None = None  # The unbound Pod to mark as unschedulable, so that an autoscaler adds a node.
+
+
+Action = Claim | RecordColdStart | Create | CreateUnbound | Bind | Replace | ReplaceForNode | Delegate | Wait
+
+
+def rejected(reason: PlacedReason, message: str, requirements: Requirements | None) -> Wait:
+    """Return the wait of a Sandbox whose Pod the API server has rejected, or would reject."""
+    return Wait(reason, message, Until.NEW_BACKOFF, retry_seconds=inf, requirements=requirements)

@@ -1,0 +1,202 @@
+"""Gathers the inputs of `decide`, from the cache and, where necessary, from the API server."""
+
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.sandboxes.placing.claims import Claims
+from sandberth.control.sandboxes.placing.decision import admitted_requirements, may_create_unbound, seconds_until_asking
+from sandberth.control.sandboxes.placing.inputs import ClusterInputs, NewPodInputs, SandboxInputs
+from sandberth.control.sandboxes.placing.manifests import unbound_pod
+from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.starts import failing_nodes
+from sandberth.control.sandboxes.waiting import Waits
+from sandberth.control.sandboxes.work import Work
+from sandberth.control.scheduling.admission import DryRun, dry_run
+from sandberth.control.scheduling.requirements import Validator
+from sandberth.control.scheduling.warmstart import Hit
+from sandberth.core.placement.fit import Requirements
+from sandberth.kube.names import RunAs
+from sandberth.kube.podbuilding.unbound import source_of
+from sandberth.kube.resources.pods import PodFacts
+
+# A waiting Sandbox rereads its volumes and RuntimeClass this often, because the operator does not watch them.
+_RECHECK_SECONDS = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class Gatherer:
+    _state: State
+    _reader: Reader
+    _waits: Waits
+    _claims: Claims
+    _probed_namespaces: set[str] = field(default_factory=set)  # Those in which a dry run is testing a failing webhook.
+
+    def cluster_inputs(self) -> ClusterInputs:
+        state = self._state
+        return ClusterInputs(state.fleet, state.flags.parameters, state.settings, state.rng, state.now_s())
+
+    async def sandbox_inputs(self, work: Work, unbound: PodFacts | None) -> SandboxInputs | None:
+        """Return None if the Sandbox has changed meanwhile. Stop at the first obstacle, to save requests."""
+        state = self._state
+        sandbox = work.sandbox
+        notes = work.notes
+        new_pod = NewPodInputs(work.next_attempt, work.run_as(state.settings.run_as))
+        inputs = SandboxInputs(new_pod)
+        inputs.queue.waits_for = work.seen.waits_for
+        if unbound is not None:
+            await self._add_unbound_pod(work, inputs, unbound)
+
+        obstacles = inputs.obstacles
+        obstacles.backoff_seconds = notes.backoff.seconds_left(work.now_s, sandbox.spec)
+        if obstacles.backoff_seconds > 0:
+            is_rejected = notes.backoff.is_rejected(work.now_s, sandbox.spec)
+            obstacles.backoff_reason = notes.backoff.reason if is_rejected else None
+            return inputs
+
+        if not await self._reader.confirm_network_known(work):
+            return None
+        new_pod.network = state.networks.network_for(sandbox)
+        obstacles.network_policies = state.networks.prepare(sandbox.namespace, new_pod.network)
+        if obstacles.network_policies is not None:
+            return inputs
+
+        new_pod.requirements, obstacles.spec_problem = await self._validate(work)
+        if obstacles.spec_problem or new_pod.requirements is None:
+            return inputs
+        requirements = state.admission.within_limit_range(new_pod.requirements)
+        new_pod.requirements = requirements
+        if unbound is None:
+            obstacles.webhook_failure = await self._probe_failing_webhook(work, new_pod)
+        if obstacles.webhook_failure:
+            return inputs
+
+        return await self._add_options(work, inputs, requirements)
+
+    async def _add_options(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> SandboxInputs | None:
+        """Add what a Sandbox without obstacles can get. Return None if it or its Pod has changed meanwhile."""
+        state = self._state
+        sandbox = work.sandbox
+        await self._waits.priorities.refresh(requirements.priority_class)
+        if not await self._reader.confirm_current(work) or not self._reader.is_unchanged(work):
+            return None
+
+        exclusions = work.notes.excluded
+        inputs.failures.excluded = exclusions.refresh(state.fleet.nodes, work.now_s, sandbox.spec)
+        if exclusions.failed_starts or exclusions.failed_nodes:
+            # A Sandbox gets only a few attempts, so it must not spend another on testing a failing node.
+            inputs.failures.excluded |= failing_nodes(state, sandbox.namespace)
+
+        unbound = inputs.unbound.pod
+        if unbound is None:
+            unavailable = inputs.failures.excluded | self._waits.kept_for_others(work.uid)
+            inputs.warm_pod = await self._claims.find(work, requirements, unavailable)
+            if not isinstance(inputs.warm_pod, Hit):
+                await state.admission.wait_for_first_answer(sandbox.namespace)
+                await self._add_unbound_options(work, inputs, requirements)
+        else:
+            inputs.unbound.can_preempt = await self._can_preempt(inputs, requirements)
+
+        if not self._reader.is_unchanged(work):
+            return None
+        if unbound is not None and state.pod_of(work.uid) is not unbound:
+            return None
+        self._add_cold_start_inputs(work, inputs, requirements)
+        return inputs
+
+    async def _add_unbound_pod(self, work: Work, inputs: SandboxInputs, pod: PodFacts) -> None:
+        inputs.unbound.pod = pod
+        inputs.new_pod.attempt = work.number_of(pod)
+        work.notes.attempts.count(inputs.new_pod.attempt)
+        inputs.unbound.may_bind = await self._state.unbound.is_permitted()
+        inputs.unbound.has_replaced_ineffective_pod = work.notes.placing.has_asked_in_vain
+
+    async def _add_unbound_options(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
+        """Add whether the Sandbox can have an unbound Pod, if it needs one for admission or to ask for a node."""
+        state = self._state
+        sandbox = work.sandbox
+        admission = inputs.admission
+        admission.changes_placement = state.admission.changes_placement(sandbox.namespace)
+        inputs.queue.waited_seconds = work.notes.placing.waited_seconds(work.now_s)
+        if not admission.changes_placement and seconds_until_asking(requirements, inputs, self.cluster_inputs()) > 0:
+            return
+        inputs.unbound.may_bind = await state.unbound.is_permitted()
+        inputs.unbound.can_preempt = await self._can_preempt(inputs, requirements)
+        inputs.unbound.is_at_limit = state.unbound.allowance(sandbox.namespace, requirements.nominal) == 0
+        if admission.changes_placement and not may_create_unbound(sandbox, requirements, inputs, self.cluster_inputs()):
+            admission.dry_run_pod = await self._cached_dry_run(work, inputs.new_pod)
+
+    def _add_cold_start_inputs(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
+        waits = self._waits
+        notes = work.notes
+        if (cleared := self._claims.cleared_node(work)) is not None:
+            requirements = replace(requirements, preferred_node=cleared)
+            inputs.new_pod.requirements = requirements
+        admitted = admitted_requirements(requirements, inputs)
+
+        inputs.failures.last_message = notes.excluded.last_message
+        inputs.failures.was_unschedulable = notes.excluded.has_unbindable
+
+        queue = inputs.queue
+        if inputs.unbound.pod is None:
+            queue.quota_rejection = waits.quota_rejection_ahead(work)
+        group = waits.group_of(admitted, inputs.failures.excluded)
+        queue.has_equal_ahead = waits.for_node.must_wait(work.uid, group)
+        queue.priority_problem = waits.priorities.problem
+        queue.waited_seconds = notes.placing.waited_seconds(work.now_s)
+
+        inputs.recheck_seconds = notes.excluded.next_end_s(work.now_s) - work.now_s
+        if notes.placing.requirements_for(work.sandbox.generation) is None:
+            inputs.recheck_seconds = min(inputs.recheck_seconds, _RECHECK_SECONDS)
+
+    async def _can_preempt(self, inputs: SandboxInputs, requirements: Requirements) -> bool:
+        if not inputs.unbound.may_bind or self._state.settings.scheduler_after_seconds is None:
+            return False  # It would change nothing, so save the request.
+        return await self._waits.priorities.can_preempt(requirements.priority_class)
+
+    async def _validate(self, work: Work) -> tuple[Requirements | None, str]:
+        """Return the requirements of the last valid spec, and what is wrong with the current one."""
+        notes = work.notes.placing
+        if (known := notes.requirements_for(work.sandbox.generation)) is not None:
+            return known, ""
+        verdict = await Validator(self._state).validate(work.sandbox)
+        if verdict.requirements is not None and not verdict.depends_on_other_objects:
+            notes.requirements = verdict.requirements
+            notes.checked_generation = work.sandbox.generation
+        return verdict.requirements or notes.requirements, verdict.message
+
+    async def _probe_failing_webhook(self, work: Work, new_pod: NewPodInputs) -> str:
+        """While a namespace's webhook fails, ask with a dry run, which needs no node. Return the failure if it lasts.
+
+        Only one Sandbox asks at a time. The others take the last answer, so that they need not queue up behind it.
+        """
+        namespace = work.sandbox.namespace
+        failure = self._state.api.creates.webhook_failure(namespace)
+        if not failure or namespace in self._probed_namespaces:
+            return failure
+        self._probed_namespaces.add(namespace)
+        try:
+            result = await self.dry_run(work, new_pod)
+        finally:
+            self._probed_namespaces.remove(namespace)
+        if result.error is not None and result.error.webhook_failed:
+            return result.error.message
+        return ""
+
+    async def _cached_dry_run(self, work: Work, new_pod: NewPodInputs) -> PodFacts | None:
+        """Return the Pod as admission would store it. An earlier result counts if it was built from the same source."""
+        notes = work.notes.placing
+        source = source_of(work.sandbox, new_pod.network)
+        if notes.dry_run is not None:
+            cached_source, cached_pod = notes.dry_run
+            if cached_source == source and cached_pod is not None:
+                return cached_pod
+        result = await self.dry_run(work, new_pod)
+        notes.dry_run = (source, result.pod)
+        return result.pod
+
+    async def dry_run(self, work: Work, new_pod: NewPodInputs) -> DryRun:
+        def build(run_as: RunAs) -> dict[str, Any] | None:
+            return unbound_pod(work.sandbox, replace(new_pod, run_as=run_as), self.cluster_inputs())
+
+        return await dry_run(self._state, work.sandbox, build, new_pod.requirements)
