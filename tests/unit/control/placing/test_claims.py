@@ -201,7 +201,8 @@ async def test_rejected_claim_of_a_warm_pod_is_not_repeated_even_if_the_next_sta
 async def test_warm_pod_survives_a_rejected_claim_if_the_operator_saw_an_outdated_version_of_the_pod(harness):
     uid = await harness.begin_claim()
     harness.patch_error = DENIED
-    version = harness.pod(harness.warm)["metadata"]["resourceVersion"] = harness.api.next_version()
+    version = harness.api.next_version()
+    harness.pod(harness.warm)["metadata"]["resourceVersion"] = version
 
     await harness.step(uid)
 
@@ -209,11 +210,11 @@ async def test_warm_pod_survives_a_rejected_claim_if_the_operator_saw_an_outdate
     assert harness.state.stores.pods.get("uid-warm").resource_version == int(version)
 
 
-@pytest.mark.parametrize(("recovery", "phase"), [("Never", "Failed"), (None, "Pending")])
+@pytest.mark.parametrize(("spec", "phase"), [({"recovery": "Never"}, "Failed"), ({}, "Pending")])
 async def test_recovery_policy_decides_the_sandbox_phase_if_its_chosen_warm_pod_disappears_during_the_handover(
-    harness, recovery, phase
+    harness, spec, phase
 ):
-    uid = await harness.begin_claim(**({"recovery": recovery} if recovery else {}))
+    uid = await harness.begin_claim(**spec)
     harness.remove_pod(harness.warm)
 
     await harness.step(uid)
@@ -311,7 +312,8 @@ async def test_pod_created_by_a_former_leader_is_deleted_if_its_sandbox_has_alre
     uid = await harness.begin_claim()
     former = Harness()
     await former.step(former.apply(**SPEC))
-    harness.api.objects[pod_path("team", "box")] = cold = former.pod()
+    cold = former.pod()
+    harness.api.objects[pod_path("team", "box")] = cold
     harness.set_pod_status()
 
     await harness.step(uid)

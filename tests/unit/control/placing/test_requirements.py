@@ -20,7 +20,8 @@ async def harness():
 
 async def validate(harness, **pod_spec):
     uid = harness.apply(image=None, podTemplate={"spec": {"containers": [CONTAINER], **pod_spec}})
-    return await Validator(harness.state).validate(harness.state.stores.sandboxes.get(uid).parse())
+    sandbox = harness.state.stores.sandboxes.get(uid).parse()
+    return await Validator(harness.state).validate(sandbox)
 
 
 @pytest.mark.parametrize(("allowed", "is_valid"), [("hostNetwork", True), ("hostPID", False), ("", False)])
@@ -54,7 +55,8 @@ async def test_overhead_of_a_runtime_class_is_added_to_the_effective_request(har
 
 async def test_persistent_volume_restricts_where_a_sandbox_can_be_placed_only_if_it_has_a_node_affinity(harness):
     terms = [{"matchExpressions": [{"key": "disk", "operator": "In", "values": ["here"]}]}]
-    for name, spec in {"shared": {}, "local": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}}.items():
+    volume_specs = {"shared": {}, "local": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}}
+    for name, spec in volume_specs.items():
         harness.api.objects[claim_path("team", name)] = {"spec": {"volumeName": name}}
         harness.api.objects[volume_path(name)] = {"spec": spec}
     validator = Validator(harness.state)

@@ -15,8 +15,8 @@ from tests.unit.fake_api import LOST_RESPONSE, Harness, Object
 
 CLAIM = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}
 SIZE = {"requests": {"cpu": "1", "memory": "1Gi"}}
-SAID = "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims"
-REFUSED = "0/2 nodes are available: 1 node(s) didn't match pod anti-affinity rules"
+UNBOUND_CLAIMS = "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims"
+ANTI_AFFINITY = "0/2 nodes are available: 1 node(s) didn't match pod anti-affinity rules"
 
 
 @pytest.fixture
@@ -49,15 +49,15 @@ def chosen(harness: Harness) -> str:
     return str(harness.pod()["metadata"]["annotations"][NODE_NAME_ANNOTATION])
 
 
-def cannot_be_bound(harness, message=SAID, **status):
+def mark_unschedulable(harness, message=UNBOUND_CLAIMS, **status):
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message}
     harness.set_pod_status(conditions=[condition], **status)
 
 
-async def refuse(harness, uid, message=REFUSED, **status):
+async def refuse(harness, uid, message=ANTI_AFFINITY, **status):
     """Let kube-scheduler refuse the Pod's node, without any time passing. Return whether the Pod is replaced."""
     harness.api.calls.clear()
-    cannot_be_bound(harness, message, **status)
+    mark_unschedulable(harness, message, **status)
     await harness.step(uid, times=2)
     if "delete" not in harness.api.verbs():
         return False
@@ -66,14 +66,14 @@ async def refuse(harness, uid, message=REFUSED, **status):
     return True
 
 
-def is_bound(harness: Harness, node_name: str) -> None:
+def bind(harness: Harness, node_name: str) -> None:
     harness.pod()["spec"]["nodeName"] = node_name
     harness.set_pod_status(conditions=[{"type": "PodScheduled", "status": "True"}])
 
 
 async def give_up(harness: Harness, uid: str) -> None:
     """Simulate that kube-scheduler cannot bind the Pod within the time limit, and then remove the Pod."""
-    cannot_be_bound(harness)
+    mark_unschedulable(harness)
     await harness.step(uid)
     harness.now_s += 30.1
     await harness.step(uid, times=2)
@@ -91,9 +91,9 @@ async def test_starting_a_sandbox_through_kube_scheduler_takes_one_pod_create_an
     assert harness.status()["nodeName"] == chosen(harness)
     assert "bound by kube-scheduler: volumes[0].persistentVolumeClaim" in placed(harness)["message"]
 
-    is_bound(harness, chosen(harness))
+    bind(harness, chosen(harness))
     await harness.step(uid, times=2)
-    assert harness.api.verbs() == ["create", "status"], "the binding says nothing new"
+    assert harness.api.verbs() == ["create", "status"], "the binding needs no status write"
     harness.set_pod_status(phase="Running")
     await harness.step(uid, times=2)
 
@@ -109,7 +109,7 @@ async def test_unbound_pod_is_counted_once_on_the_node_it_is_pinned_to(harness: 
     harness.deliver_pod_event(harness.pod())
     assert held(harness) == {node: 1000}
 
-    is_bound(harness, node)
+    bind(harness, node)
 
     assert held(harness) == {node: 1000}
 
@@ -118,14 +118,14 @@ async def test_restarted_operator_counts_the_capacity_of_an_unbound_pod(harness:
     uid = apply(harness)
     await harness.step(uid)
 
-    after = Harness(a_fleet(a_node("node-a"), a_node("node-b")))
-    after.api.objects = harness.api.objects
-    after.state.stores.observe_sandbox(harness.sandbox())
-    after.deliver_pod_event(harness.pod())
-    await after.step(uid, times=2)
+    successor = Harness(a_fleet(a_node("node-a"), a_node("node-b")))
+    successor.api.objects = harness.api.objects
+    successor.state.stores.observe_sandbox(harness.sandbox())
+    successor.deliver_pod_event(harness.pod())
+    await successor.step(uid, times=2)
 
-    assert held(after) == {chosen(harness): 1000}
-    assert "create" not in after.api.verbs()
+    assert held(successor) == {chosen(harness): 1000}
+    assert "create" not in successor.api.verbs()
 
 
 async def test_pod_bound_to_another_node_than_chosen_moves_its_allocation_and_updates_the_status(
@@ -133,9 +133,9 @@ async def test_pod_bound_to_another_node_than_chosen_moves_its_allocation_and_up
 ) -> None:
     uid = apply(harness)
     await harness.step(uid)
-    other = {"node-a": "node-b", "node-b": "node-a"}[chosen(harness)]
+    other = "node-b" if chosen(harness) == "node-a" else "node-a"
 
-    is_bound(harness, other)
+    bind(harness, other)
     await harness.step(uid)
 
     assert held(harness) == {other: 1000}
@@ -148,7 +148,7 @@ async def test_operator_does_not_delete_an_unschedulable_pod_during_the_first_30
 ) -> None:
     uid = apply(harness)
     await harness.step(uid)
-    cannot_be_bound(harness)
+    mark_unschedulable(harness)
     await harness.step(uid, times=2)
     assert harness.api.verbs() == ["create", "status"], "a briefly unschedulable Pod must cause no extra status write"
     harness.now_s += 29
@@ -156,7 +156,7 @@ async def test_operator_does_not_delete_an_unschedulable_pod_during_the_first_30
 
     assert harness.api.verbs() == ["create", "status", "status"]
     ready = next(item for item in harness.status()["conditions"] if item["type"] == "Ready")
-    assert (ready["reason"], ready["message"]) == ("Starting", f"kube-scheduler: {SAID}")
+    assert (ready["reason"], ready["message"]) == ("Starting", f"kube-scheduler: {UNBOUND_CLAIMS}")
     assert "delete" not in harness.api.verbs()
 
 
@@ -166,7 +166,7 @@ async def test_pod_that_stays_unschedulable_is_replaced_by_a_pod_on_another_node
     uid = apply(harness)
     await harness.step(uid)
     first = chosen(harness)
-    cannot_be_bound(harness)
+    mark_unschedulable(harness)
     await harness.step(uid)
     harness.api.calls.clear()
     harness.now_s += 30.1
@@ -174,7 +174,7 @@ async def test_pod_that_stays_unschedulable_is_replaced_by_a_pod_on_another_node
     await harness.step(uid)
     assert harness.api.verbs() == ["status"]
     assert (placed(harness)["reason"], placed(harness)["status"]) == (PlacedReason.UNSCHEDULABLE, "False")
-    assert SAID in placed(harness)["message"]
+    assert UNBOUND_CLAIMS in placed(harness)["message"]
     assert "nodeName" not in harness.status()
     version = int(harness.pod()["metadata"]["resourceVersion"])
     await harness.step(uid)
@@ -191,7 +191,7 @@ async def test_pod_that_stays_unschedulable_is_replaced_by_a_pod_on_another_node
 async def test_pod_is_kept_if_kube_scheduler_binds_it_just_before_the_operator_deletes_it(harness: Harness) -> None:
     uid = apply(harness)
     await harness.step(uid)
-    cannot_be_bound(harness)
+    mark_unschedulable(harness)
     await harness.step(uid)
     harness.now_s += 30.1
     await harness.step(uid)
@@ -203,7 +203,7 @@ async def test_pod_is_kept_if_kube_scheduler_binds_it_just_before_the_operator_d
     harness.deliver_pod_event(harness.pod())
     await harness.step(uid, times=2)
 
-    assert harness.api.verbs().count("delete") == 1, "which the server refuses: the Pod has changed"
+    assert harness.api.verbs().count("delete") == 1, "the server rejects it, because the Pod has changed"
     assert harness.status()["nodeName"] == chosen(harness)
     assert harness.status()["phase"] == "Starting"
     assert held(harness) == {chosen(harness): 1000}
@@ -214,18 +214,18 @@ async def test_new_leader_deletes_an_unschedulable_pod_that_the_previous_leader_
 ) -> None:
     uid = apply(harness)
     await harness.step(uid)
-    cannot_be_bound(harness)
+    mark_unschedulable(harness)
     await harness.step(uid)
     harness.now_s += 30.1
     await harness.step(uid)
 
-    after = Harness(a_fleet(a_node("node-a"), a_node("node-b")))
-    after.api.objects = harness.api.objects
-    after.state.stores.observe_sandbox(harness.sandbox())
-    after.deliver_pod_event(harness.pod())
-    await after.step(uid, times=2)
+    successor = Harness(a_fleet(a_node("node-a"), a_node("node-b")))
+    successor.api.objects = harness.api.objects
+    successor.state.stores.observe_sandbox(harness.sandbox())
+    successor.deliver_pod_event(harness.pod())
+    await successor.step(uid, times=2)
 
-    assert after.api.verbs() == ["delete"]
+    assert successor.api.verbs() == ["delete"]
 
 
 async def test_sandbox_unschedulable_on_every_node_reports_why_and_retries_after_a_backoff(
@@ -240,7 +240,7 @@ async def test_sandbox_unschedulable_on_every_node_reports_why_and_retries_after
 
     assert harness.api.verbs().count("create") == 2
     assert placed(harness)["reason"] == PlacedReason.UNSCHEDULABLE
-    assert SAID in placed(harness)["message"]
+    assert UNBOUND_CLAIMS in placed(harness)["message"]
     assert f"2 {Rejection.EXCLUDED}" in placed(harness)["message"]
     assert harness.status()["phase"] == "Pending"
     assert held(harness) == {}
@@ -256,13 +256,13 @@ async def test_sandbox_unschedulable_on_every_node_reports_why_and_retries_after
 @pytest.mark.parametrize(
     ("message", "is_preempting", "moves"),
     [
-        (REFUSED, False, True),
+        (ANTI_AFFINITY, False, True),
         ("1 node(s) didn't satisfy existing pods anti-affinity rules", False, True),
         ("1 node(s) didn't match pod topology spread constraints", False, True),
         ("1 node(s) had volume node affinity conflict", False, True),
         ("1 node(s) exceed max volume count", False, True),
-        (REFUSED, True, False),
-        (SAID, False, False),
+        (ANTI_AFFINITY, True, False),
+        (UNBOUND_CLAIMS, False, False),
         ("waiting for ephemeral volume controller to create the persistentvolumeclaim", False, False),
         ("1 Insufficient cpu", False, False),
     ],
@@ -303,7 +303,7 @@ async def test_sandbox_backs_off_after_ten_unschedulable_pods_until_its_spec_cha
     assert harness.status()["phase"] == "Pending"
     harness.edit(lifetime={"shutdownTime": "2099-01-01T00:00:00Z"})
     await harness.step(uid)
-    assert "create" not in harness.api.verbs(), "a renewal is no correction"
+    assert "create" not in harness.api.verbs(), "extending the lifetime must not end the backoff"
     harness.edit(resources={"cpu": "2", "memory": "1Gi"})
     await harness.step(uid)
     assert "create" in harness.api.verbs()
@@ -365,7 +365,7 @@ async def test_unbound_pod_holds_no_capacity_if_the_annotation_that_names_its_ch
     assert held(harness) == {}
     assert harness.status()["phase"] == "Pending"
     assert "waits for kube-scheduler to bind it to any node" in placed(harness)["message"]
-    is_bound(harness, "node-b")
+    bind(harness, "node-b")
     await harness.step(uid)
     assert harness.status()["nodeName"] == "node-b"
     assert held(harness) == {"node-b": 1000}
@@ -388,7 +388,7 @@ async def test_start_deadline_fails_a_sandbox_whose_pod_is_never_bound(harness: 
 # --- Sandboxes with PersistentVolumeClaims ---
 
 
-def with_volume(harness: Harness, node_name: str) -> None:
+def bind_claim(harness: Harness, node_name: str) -> None:
     """Bind the PersistentVolumeClaim to a volume that only one node can mount."""
     here = {"key": "metadata.name", "operator": "In", "values": [node_name]}
     affinity = {"required": {"nodeSelectorTerms": [{"matchFields": [here]}]}}
@@ -400,7 +400,7 @@ def with_volume(harness: Harness, node_name: str) -> None:
 async def test_sandbox_with_a_bound_volume_claim_is_placed_on_a_node_that_can_mount_the_volume(
     harness: Harness, node_name: str
 ) -> None:
-    with_volume(harness, node_name)
+    bind_claim(harness, node_name)
 
     await harness.step(apply(harness))
 
@@ -408,7 +408,7 @@ async def test_sandbox_with_a_bound_volume_claim_is_placed_on_a_node_that_can_mo
 
 
 async def test_volume_that_no_node_can_mount_is_named_in_the_status(harness: Harness) -> None:
-    with_volume(harness, "node-z")
+    bind_claim(harness, "node-z")
 
     await harness.step(apply(harness))
 
@@ -419,7 +419,7 @@ async def test_volume_that_no_node_can_mount_is_named_in_the_status(harness: Har
 async def test_sandbox_is_placed_even_if_the_operator_is_forbidden_to_read_its_volume_claim(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with_volume(harness, "node-z")
+    bind_claim(harness, "node-z")
     read = harness.api.get
 
     async def forbidden(path: str) -> Object | None:
@@ -436,9 +436,9 @@ async def test_sandbox_is_placed_even_if_the_operator_is_forbidden_to_read_its_v
 # --- Sandboxes that fit no node for a long time and are handed to kube-scheduler, because the operator may not bind ---
 
 
-def without_capacity(after: float | None) -> Harness:
+def without_capacity(after_seconds: float | None) -> Harness:
     harness = Harness(a_fleet(a_node("node-a", cordoned=True)))
-    harness.state.settings = replace(harness.state.settings, scheduler_after_seconds=after)
+    harness.state.settings = replace(harness.state.settings, scheduler_after_seconds=after_seconds)
     harness.api.may_bind = False
     return harness
 
@@ -459,19 +459,19 @@ async def test_sandbox_that_fits_no_node_is_handed_to_kube_scheduler_after_the_c
     assert spec["nodeSelector"] == {"kubernetes.io/arch": "arm64", "kubernetes.io/os": "linux"}
     assert spec["containers"][0]["resources"]["requests"]["cpu"] == "250m"
     assert held(harness) == {}
-    cannot_be_bound(harness)
+    mark_unschedulable(harness)
     await harness.step(uid)
     harness.now_s += 11
     await harness.step(uid, times=2)
     assert harness.status()["phase"] == "Pending"
-    assert placed(harness)["message"].endswith(f"bind it to any node: {SAID}")
+    assert placed(harness)["message"].endswith(f"bind it to any node: {UNBOUND_CLAIMS}")
 
     harness.pod()["metadata"]["creationTimestamp"] = "2026-01-02T03:04:05Z"
     harness.now_s += 10_000
     harness.set_pod_status()
     await harness.step(uid)
     harness.state.fleet.observe_node(a_node("node-new"))
-    is_bound(harness, "node-new")
+    bind(harness, "node-new")
     await harness.step(uid, times=2)
     assert harness.status()["phase"] == "Starting", "the deadline counts from the binding"
     assert harness.status()["nodeName"] == harness.status()["placement"]["node"] == "node-new"

@@ -1,4 +1,4 @@
-"""Tests the Pods that the operator creates without a node and binds later, under faults that a cluster cannot give."""
+"""Tests the Pods that the operator creates without a node and binds later, with faults that need a fake API server."""
 
 from dataclasses import replace
 
@@ -170,7 +170,7 @@ async def test_renewed_lifetime_keeps_the_unbound_pod():
     assert harness.api.verbs() == ["bind", "status"]
 
 
-async def test_number_of_unbound_pods_is_limited_for_each_size_and_in_all(monkeypatch):
+async def test_number_of_unbound_pods_is_limited_per_size_and_per_namespace(monkeypatch):
     monkeypatch.setattr(unboundpods, "MAX_UNBOUND_OF_ONE_SIZE", 2)
     monkeypatch.setattr(unboundpods, "MAX_UNBOUND_IN_NAMESPACE", 3)
     harness = without_room()
@@ -325,7 +325,7 @@ async def test_pod_that_admission_lets_grow_is_replaced_only_once_to_gain_the_te
     assert harness.api.verbs().count("delete") == 1
 
 
-async def test_sandbox_that_can_preempt_asks_for_a_node_instead_of_passing_max_sandboxes():
+async def test_sandbox_that_can_preempt_asks_for_a_node_instead_of_exceeding_max_sandboxes():
     harness = without_room()
     harness.api.priority_classes = [{"metadata": {"name": "high"}, "value": 1000}]
     harness.state.fleet.observe_node(a_node("node-a"))

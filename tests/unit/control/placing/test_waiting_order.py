@@ -30,7 +30,9 @@ class LimitedApi(FakeApi):
         return await super().get(path)
 
     async def create_pod(self, body):
-        if sum("/pods/" in path for path in self.objects) >= self.quota or "'9'" in str(body["spec"]):
+        pods = [path for path in self.objects if "/pods/" in path]
+        has_nine_cpus = "'9'" in str(body["spec"])
+        if len(pods) >= self.quota or has_nine_cpus:
             self.calls.append(("rejected", body))
             raise ApiError(403, "Forbidden", "exceeded quota: q")
         self.created.append(body["metadata"]["name"])
@@ -40,15 +42,25 @@ class LimitedApi(FakeApi):
 class Leader(Harness):
     """An operator on the real clock, with one node. It takes over what an earlier one has stored in `api`."""
 
-    now_s = property(lambda _: time.monotonic(), lambda _, __: None)
-
     def __init__(self, api, room):
         super().__init__(a_fleet(a_node(allocatable=an_allocatable(100_000))))
-        self.api = self.state.api = api
+        self.api = api
+        self.state.api = api
         self.set_room(room)
         for path, body in sorted(api.objects.items(), reverse=True):
-            self.deliver_pod_event(body) if "/pods/" in path else self.state.stores.observe_sandbox(body)
+            if "/pods/" in path:
+                self.deliver_pod_event(body)
+            else:
+                self.state.stores.observe_sandbox(body)
         self.state.stores.mark_sandboxes_unverified()
+
+    @property
+    def now_s(self):
+        return time.monotonic()
+
+    @now_s.setter
+    def now_s(self, _):
+        """Ignore the fake time that Harness sets."""
 
     def set_room(self, room):
         self.state.fleet.set_settings("uid-of-node-a", NodeSettings(max_sandboxes=room))
@@ -80,9 +92,9 @@ async def leading(api, room):
         leader.reconciler.close()
 
 
-async def until(claim):
+async def until(condition):
     async with asyncio.timeout(20):
-        while not claim():  # noqa: ASYNC110 - The fake API server has no events.
+        while not condition():  # noqa: ASYNC110 - The fake API server has no events.
             await asyncio.sleep(0.001)
 
 
@@ -102,7 +114,7 @@ async def test_room_goes_by_priority_then_to_namespaces_in_turn_and_then_to_the_
 
     async with leading(api, 0) as leader:
         for name in ("z-9", "z-8", "z-7", "z-6", "z-5", "y-9", "y-8", "y-7", "x-9", "x-8"):
-            await leader.submit(name, name[0], cpu=1 + rng.randrange(sizes))
+            await leader.submit(name, namespace=name[0], cpu=1 + rng.randrange(sizes))
         await leader.submit("z-high", "z", priority="high")
         if not restarts:
             await open_up(leader, at_a_time)
@@ -155,7 +167,7 @@ async def test_quota_goes_by_priority_and_then_to_the_oldest_that_fits(restarts)
         queue = leader.reconciler.queue
         for count in range(2, 6):
             # A request that is already under way gets the quota, whatever its place.
-            await until(lambda: not len(queue) and not queue._running)
+            await until(lambda: len(queue) == 0 and not queue._running)
             leader.end(api.created[-1])
             if count == 2:
                 await leader.submit("new", cpu=3)
