@@ -68,7 +68,8 @@ class PoolHarness(Harness):
         )
         body["spec"] = {"ready": 1, "template": {"spec": template or TEMPLATE}} | spec
         body["metadata"]["generation"] += 1
-        body["metadata"] |= {"resourceVersion": self.api.next_version()} | (metadata or {})
+        body["metadata"]["resourceVersion"] = self.api.next_version()
+        body["metadata"] |= metadata or {}
         self.state.stores.observe_pool(copy.deepcopy(body))
 
     def remove_pool_from_cache(self):

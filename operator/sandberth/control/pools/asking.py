@@ -1,6 +1,7 @@
 """Asks an autoscaler for the nodes that a pool lacks, with unbound warm Pods. `refill.py` binds them."""
 
 import asyncio
+from typing import Any
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.pools.inventory import Inventory
@@ -14,38 +15,59 @@ from sandberth.kube.podbuilding import launcher
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.podbuilding.unbound import as_unbound
 
-_WRITES_AT_ONCE = 32
+_MAX_CONCURRENT_WRITES = 32
 
 
 async def ask_for_nodes(state: State, template: Template, notes: PoolNotes, inventory: Inventory) -> None:
     """Mark a pool's unbound Pods, and add more to `notes.creates`. Raises ApiError or Unreachable."""
-    after = state.settings.scheduler_after_seconds
+    delay_seconds = state.settings.scheduler_after_seconds
     now_s = state.now_s()
     notes.lacks_nodes_since_s = min(notes.lacks_nodes_since_s, now_s)
-    if after is None or now_s - notes.lacks_nodes_since_s < after or scheduler_features(template.pool.sandbox.spec):
+    if delay_seconds is None or now_s - notes.lacks_nodes_since_s < delay_seconds:
+        return
+    if scheduler_features(template.pool.sandbox.spec):
         return
     if not await state.unbound.is_permitted():
         return
-    needs_term = may_meet_full_nodes(state, template.requirements)
-    if needs_term and not notes.avoids_full_nodes:
-        for unbound in inventory.unbound:
-            if unbound.full_node_term is None:
-                state.warm.discard(unbound.uid)
-    notes.avoids_full_nodes = needs_term
+
+    must_avoid_full_nodes = may_meet_full_nodes(state, template.requirements)
+    if must_avoid_full_nodes and not notes.avoids_full_nodes:
+        # A Pod's anti-affinity is immutable, so the Pods without it are replaced.
+        for pod in inventory.unbound:
+            if pod.full_node_term is None:
+                state.warm.discard(pod.uid)
+    notes.avoids_full_nodes = must_avoid_full_nodes
+
     unmarked = [pod for pod in inventory.bindable if pod.unbound is not None and not pod.unbound.asks_for_node]
-    await asyncio.gather(*(ask_for_node(state, pod) for pod in unmarked[:_WRITES_AT_ONCE]))
+    await asyncio.gather(*(ask_for_node(state, pod) for pod in unmarked[:_MAX_CONCURRENT_WRITES]))
+
+    for _ in range(_number_to_create(state, template, notes, inventory)):
+        slot = template.next_slot(state, notes)
+        notes.last_slot = slot
+        body = _build_unbound_pod(state, template, notes)
+        request = OpenRequest(slot, template.pool.attempt_id(slot), node_name="", body=body)
+        notes.creates.append(Attempts(now_s, request))
+
+
+def _number_to_create(state: State, template: Template, notes: PoolNotes, inventory: Inventory) -> int:
+    existing = len(inventory.ready) + len(inventory.starting) + len(inventory.unbound)
     # Outdated and terminating Pods leave their room to their replacements.
-    lacking = inventory.wanted - inventory.terminating
-    lacking -= sum(map(len, (inventory.ready, inventory.starting, inventory.outdated, inventory.unbound)))
+    leaving = len(inventory.outdated) + inventory.terminating
+    lacking = inventory.wanted - existing - leaving
     allowance = state.unbound.allowance(template.pool.metadata.namespace, template.requirements.nominal)
-    for _ in range(min(lacking, allowance, 1 if notes.backoff.rejections else _WRITES_AT_ONCE)):
-        slot = notes.last_slot = template.next_slot(state, notes)
-        node = _future_node(state, template)
-        pod = as_unbound(template.build(state, notes, node, state.flags.best_of_k_max_overcommit), template.digest)
-        pod["spec"]["nodeSelector"] = {**node.labels, **(pod["spec"].get("nodeSelector") or {})}
-        if notes.avoids_full_nodes:
-            pod = for_autoscalers(state, pod)
-        notes.creates.append(Attempts(now_s, OpenRequest(slot, template.pool.attempt_id(slot), "", pod)))
+    batch_size = 1 if notes.backoff.rejections else _MAX_CONCURRENT_WRITES
+    return min(lacking, allowance, batch_size)
+
+
+def _build_unbound_pod(state: State, template: Template, notes: PoolNotes) -> dict[str, Any]:
+    node = _future_node(state, template)
+    pod = template.build(state, notes, node, state.flags.best_of_k_max_overcommit)
+    pod = as_unbound(pod, template.digest)
+    own_selector = pod["spec"].get("nodeSelector") or {}
+    pod["spec"]["nodeSelector"] = {**node.labels, **own_selector}
+    if notes.avoids_full_nodes:
+        return for_autoscalers(state, pod)
+    return pod
 
 
 def _future_node(state: State, template: Template) -> NodeFacts:
@@ -53,19 +75,35 @@ def _future_node(state: State, template: Template) -> NodeFacts:
     constraints = template.requirements.constraints
     architecture = constraints.architecture
     if architecture is None and template.pool.spec.on_claim:
-        allowed = [name for name in launcher.ARCHITECTURES if _allows(constraints, name)] or launcher.ARCHITECTURES
-        present = {node.facts.labels.get(ARCHITECTURE_LABEL) for node in state.fleet.nodes.values()}
-        architecture = next((name for name in allowed if name in present), allowed[0])
-    labels = {ARCHITECTURE_LABEL: architecture, OS_LABEL: constraints.operating_system}
-    return NodeFacts("", "", {key: value for key, value in labels.items() if value}, (), True, False, Allocatable())
+        architecture = _launcher_architecture(state, constraints)
+    labels: dict[str, str] = {}
+    if architecture:
+        labels[ARCHITECTURE_LABEL] = architecture
+    if constraints.operating_system:
+        labels[OS_LABEL] = constraints.operating_system
+    return NodeFacts(uid="", name="", labels=labels, taints=(), ready=True, cordoned=False, allocatable=Allocatable())
+
+
+def _launcher_architecture(state: State, constraints: Constraints) -> str:
+    """Choose one of the launcher's architectures, preferably one that the template allows and the cluster has."""
+    allowed = [name for name in launcher.ARCHITECTURES if _allows(constraints, name)]
+    candidates = allowed or launcher.ARCHITECTURES
+    in_cluster = {node.facts.labels.get(ARCHITECTURE_LABEL) for node in state.fleet.nodes.values()}
+    for name in candidates:
+        if name in in_cluster:
+            return name
+    return candidates[0]
 
 
 def _allows(constraints: Constraints, architecture: str) -> bool:
+    selected = dict(constraints.node_selector).get(ARCHITECTURE_LABEL, architecture)
+    if selected != architecture:
+        return False
+    if constraints.affinity is None:
+        return True
     labels = {ARCHITECTURE_LABEL: architecture}
-    return dict(constraints.node_selector).get(ARCHITECTURE_LABEL, architecture) == architecture and (
-        constraints.affinity is None
-        or any(
-            all(each.holds(labels) for each in term.expressions if each.key == ARCHITECTURE_LABEL)
-            for term in constraints.affinity
-        )
-    )
+    for term in constraints.affinity:
+        about_architecture = (each for each in term.expressions if each.key == ARCHITECTURE_LABEL)
+        if all(expression.holds(labels) for expression in about_architecture):
+            return True
+    return False

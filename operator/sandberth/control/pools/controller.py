@@ -36,12 +36,15 @@ from sandberth.kube.resources.sandboxpool import UnreadablePool
 
 LOG = logging.getLogger(__name__)
 _WORKERS = 2
-# A pool's reconcile is delayed by this time per 500 Pods, so that a large pool is reconciled less often.
-_BATCH_SECONDS = 0.05
+# A pool's reconcile is delayed by _DELAY_SECONDS for every _PODS_PER_DELAY Pods, so that a large pool is reconciled
+# less often.
+_DELAY_SECONDS = 0.05
+_PODS_PER_DELAY = 500
 # Pools are reconciled this often, because no watch event signals an expired maxAge or start deadline, or a
 # changed RuntimeClass.
 _RECHECK_SECONDS = 5.0
-_DELETES_AT_ONCE = 16
+_QUOTA_RETRY_SECONDS = 2.0
+_MAX_CONCURRENT_DELETES = 16
 _NO_CAPACITY = (PlacedReason.NO_ELIGIBLE_NODE, PlacedReason.QUOTA_EXCEEDED)
 
 
@@ -62,7 +65,8 @@ class PoolController:
         self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._lane_of)
         self._ownerless: WorkQueue[str] = WorkQueue(self._delete_ownerless)
         self._preemption = Preemption(state, sandboxes)
-        self._refill = Refill(state, Binder(state, sandboxes.retry_without_node), self._preemption)
+        binder = Binder(state, sandboxes.retry_without_node)
+        self._refill = Refill(state, binder, self._preemption)
         state.warm.notify = self._enqueue_soon
         state.stores.pools.subscribe(self._handle_pool)
         state.stores.pods.subscribe(self._handle_pod)
@@ -103,16 +107,20 @@ class PoolController:
 
     def _lane_of(self, uid: str) -> tuple[str, str]:
         pool = self._state.stores.pools.get(uid)
-        return "", "" if pool is None else pool.metadata.namespace
+        namespace = "" if pool is None else pool.metadata.namespace
+        return "", namespace
 
     # --- events that queue a pool ---
 
     def _enqueue_soon(self, uid: str) -> None:
         if self._is_active:
-            self.queue.add_after(uid, _BATCH_SECONDS * max(1, len(self._state.warm.by_pool.get(uid, ())) / 500))
+            pod_count = len(self._state.warm.by_pool.get(uid, ()))
+            self.queue.add_after(uid, _DELAY_SECONDS * max(1, pod_count / _PODS_PER_DELAY))
 
     def _enqueue_all(self) -> None:
-        for uid in {*(pool.uid for pool in self._state.stores.pools), *self._state.warm.by_pool}:
+        uids = {pool.uid for pool in self._state.stores.pools}
+        uids.update(self._state.warm.by_pool)  # A deleted pool may have left Pods.
+        for uid in uids:
             self._enqueue_soon(uid)
 
     def _handle_pool(self, old: ApiObject | None, new: ApiObject | None) -> None:
@@ -120,18 +128,22 @@ class PoolController:
             self._enqueue_soon(pool.uid)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
-        """Queue a warm Pod that has no pool. When a Pod ends, shorten the backoff of pools that wait for its quota."""
         if new is not None and new.is_ownerless_warm and self._is_active:
             self._ownerless.add(new.uid)
-        if old is None or (new is not None and not new.terminal):
-            return
-        for cached in self._state.warm.pools.get(old.namespace, {}).values():
+        has_ended = new is None or new.terminal
+        if old is not None and has_ended:
+            self._shorten_quota_backoffs(old.namespace)
+
+    def _shorten_quota_backoffs(self, namespace: str) -> None:
+        """Let the pools that wait for quota retry soon, because a Pod has just freed some."""
+        for cached in self._state.warm.pools.get(namespace, {}).values():
             notes = self._notes.get(cached.pool.uid)
-            backoff = None if notes is None else notes.backoff
-            if backoff is not None and backoff.problem and backoff.problem.reason == PlacedReason.QUOTA_EXCEEDED:
-                backoff.rejections = 1
-                backoff.retry_at_s = min(backoff.retry_at_s, self._state.now_s() + 2.0)
-                self._enqueue_soon(cached.pool.uid)
+            if notes is None or notes.backoff.reason != PlacedReason.QUOTA_EXCEEDED:
+                continue
+            backoff = notes.backoff
+            backoff.rejections = 1
+            backoff.retry_at_s = min(backoff.retry_at_s, self._state.now_s() + _QUOTA_RETRY_SECONDS)
+            self._enqueue_soon(cached.pool.uid)
 
     def _handle_network_change(self, namespace: str) -> None:
         for cached in self._state.warm.pools.get(namespace, {}).values():
@@ -163,7 +175,8 @@ class PoolController:
             notes.errors = 0
         except SandberthError as error:
             pool = self._state.stores.pools.get(uid)
-            LOG.info("SandboxPool %s: %s; retrying.", f"{pool.metadata.namespace}/{pool.name}" if pool else uid, error)
+            name = f"{pool.metadata.namespace}/{pool.name}" if pool else uid
+            LOG.info("SandboxPool %s: %s; retrying.", name, error)
             notes.errors += 1
             self.queue.add_after(uid, pause_after(error, notes.errors, self._state.rng))
 
@@ -174,19 +187,27 @@ class PoolController:
             # them is not released until they get a response.
             await self._refill.send(uid, notes)
         pool = state.stores.pools.get(uid)
-        left = None
+        status_delay = None
         if pool is None:
             await self._clean_up_deleted(uid, notes)
         elif isinstance(pool, UnreadablePool):
-            notes.backoff.problem = Problem(
-                PoolReason.INVALID_TEMPLATE, f"the SandboxPool cannot be read: {pool.problem}"
-            )
-            left = await write_status(state, pool, notes, Inventory(0), None)
+            message = f"the SandboxPool cannot be read: {pool.problem}"
+            notes.backoff.problem = Problem(PoolReason.INVALID_TEMPLATE, message)
+            status_delay = await write_status(state, pool, notes, Inventory(wanted=0), cached=None)
         elif pool.deletion_timestamp is None:
-            left = await self._maintain(state.warm.pools[pool.metadata.namespace][pool.name], notes)
-        if uid in self._notes:
-            backoff = notes.backoff.retry_at_s - state.now_s()
-            self.queue.add_after(uid, min(each for each in (left or 0, backoff, _RECHECK_SECONDS) if each > 0))
+            cached = state.warm.pools[pool.metadata.namespace][pool.name]
+            status_delay = await self._maintain(cached, notes)
+        if uid in self._notes:  # The notes are dropped once a deleted pool is cleaned up.
+            self._requeue(uid, notes, status_delay)
+
+    def _requeue(self, uid: str, notes: PoolNotes, status_delay: float | None) -> None:
+        delay = _RECHECK_SECONDS
+        if status_delay is not None:
+            delay = min(delay, status_delay)
+        backoff_seconds = notes.backoff.retry_at_s - self._state.now_s()
+        if backoff_seconds > 0:
+            delay = min(delay, backoff_seconds)
+        self.queue.add_after(uid, delay)
 
     async def _maintain(self, cached: CachedPool, notes: PoolNotes) -> float | None:
         """Bring a pool closer to its spec. Return the seconds until its status can be written, if that must wait."""
@@ -194,41 +215,48 @@ class PoolController:
         pool = cached.pool
         if notes.generation != pool.metadata.generation:
             notes.start_over(pool.metadata.generation)
+
+        # 1. Sort the Pods by state.
         template = await self._load_template(cached)
-        if isinstance(template, str):
-            notes.backoff.problem = Problem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template}")
-            shape = template_shape(state, cached)
-            for pod in tuple(state.warm.by_pool.get(pool.uid, {}).values()):
-                # A pool's template can become invalid after Pods were built from it, because its validity depends on
-                # other objects. Discard those Pods, but keep the warm Pods of earlier templates, which Sandboxes can
-                # still take.
-                if (
-                    shape is not None
-                    and pod.warm
-                    and pod.warm.digest == shape.digest
-                    and not state.warm.is_held(pod.uid)
-                ):
-                    state.warm.discard(pod.uid)
-            inventory = take_inventory(state, pool, notes, None, None)
-        else:
+        if isinstance(template, Template):
             inventory = take_inventory(state, pool, notes, template.digest, template.requirements)
+        else:
+            notes.backoff.problem = Problem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template}")
+            self._discard_pods_of_invalid_template(cached)
+            inventory = take_inventory(state, pool, notes, digest=None, requirements=None)
         cached.outdated = frozenset(pod.uid for pod in inventory.outdated)
-        why = next(map(problem_of, inventory.failed), "") or "it was not ready within lifetime.startDeadlineSeconds"
-        notes.backoff.count_failed_pods(inventory.failed, why, state.now_s(), state.rng)
-        unwanted = [
-            *inventory.failed,
-            *inventory.useless,
-            *inventory.take_surplus(),
-            *_take_blocking(notes, inventory),
-        ]
+        notes.backoff.count_failed_pods(inventory.failed, _first_failure(inventory), state.now_s(), state.rng)
+
+        # 2. Delete those that the pool cannot use.
+        unwanted = inventory.failed + inventory.useless
+        unwanted += inventory.take_surplus()
+        unwanted += _take_blocking(notes, inventory)
         if isinstance(template, Template):
             unwanted += self._refill.take_misplaced(template, notes, inventory)
         await self._delete(notes, unwanted)
+
+        # 3. Create the missing ones.
         if isinstance(template, Template):
             await self._refill.fill(template, notes, inventory)
             if inventory.missing and not inventory.starting and notes.backoff.retry_at_s <= state.now_s():
                 self._enqueue_soon(pool.uid)
+
+        # 4. Report the result.
         return await write_status(state, pool, notes, inventory, cached)
+
+    def _discard_pods_of_invalid_template(self, cached: CachedPool) -> None:
+        """Discard the Pods of the current template. Sandboxes can still claim those of earlier templates.
+
+        A template can become invalid after Pods were built from it, because its validity depends on other objects.
+        """
+        shape = template_shape(self._state, cached)
+        if shape is None:
+            return
+        warm = self._state.warm
+        for pod in tuple(warm.by_pool.get(cached.pool.uid, {}).values()):
+            is_current = pod.warm is not None and pod.warm.digest == shape.digest
+            if is_current and not warm.is_held(pod.uid):
+                warm.discard(pod.uid)
 
     async def _load_template(self, cached: CachedPool) -> Template | str:
         """Return the checked template, or why it is invalid. The check may read other objects, so it is cached."""
@@ -237,11 +265,12 @@ class PoolController:
         known = self._templates.get(pool.uid)
         version = template_version(self._state, cached)
         if known is None or known.version != version or known.expires_s < now_s:
-            known = _CheckedTemplate(version, now_s + _RECHECK_SECONDS, await self._check(cached, version))
+            result = await self._check_template(cached, version)
+            known = _CheckedTemplate(version, now_s + _RECHECK_SECONDS, result)
             self._templates[pool.uid] = known
         return known.result
 
-    async def _check(self, cached: CachedPool, version: TemplateVersion) -> Template | str:
+    async def _check_template(self, cached: CachedPool, version: TemplateVersion) -> Template | str:
         pool = cached.pool
         shape = template_shape(self._state, cached)
         # Cache the template fields that a Sandbox must match: every claim needs them, and they are slow to compute.
@@ -253,27 +282,32 @@ class PoolController:
             return verdict.message or "it is nested too deeply, or has a number that is too large"
         if pool.spec.on_claim and verdict.requirements.constraints.operating_system == "windows":
             return "it asks for Windows, but OnClaim needs Linux; set the pool's spec.start to AtOnce"
-        requirements = replace(self._state.admission.within_limit_range(verdict.requirements), warm=True)
-        return unsupported_field(pool.sandbox, pool.spec) or Template(pool, shape.digest, requirements, version.network)
+        requirements = self._state.admission.within_limit_range(verdict.requirements)
+        if problem := unsupported_field(pool.sandbox, pool.spec):
+            return problem
+        return Template(pool, shape.digest, replace(requirements, warm=True), version.network)
 
     async def _delete(self, notes: PoolNotes, pods: Iterable[PodFacts]) -> None:
         """Stop offering warm Pods to Sandboxes, and delete one batch. Its watch events trigger the next batch."""
         warm = self._state.warm
-        due = []
         notes.deleted = {uid: version for uid, version in notes.deleted.items() if uid in warm.pods}
+        due = []
         for pod in pods:
             if pod.uid not in warm.discarded:
                 warm.discard(pod.uid)
-            if notes.deleted.get(pod.uid) != pod.resource_version and not self._preemption.is_deleting(pod.uid):
+            is_already_sent = notes.deleted.get(pod.uid) == pod.resource_version
+            if not is_already_sent and not self._preemption.is_deleting(pod.uid):
                 due.append(pod)
-        await asyncio.gather(*map(self._state.api.delete_warm_pod, due[:_DELETES_AT_ONCE]))
-        notes.deleted |= {pod.uid: pod.resource_version for pod in due[:_DELETES_AT_ONCE]}
+        batch = due[:_MAX_CONCURRENT_DELETES]
+        await asyncio.gather(*map(self._state.api.delete_warm_pod, batch))
+        notes.deleted |= {pod.uid: pod.resource_version for pod in batch}
 
     async def _clean_up_deleted(self, uid: str, notes: PoolNotes) -> None:
         """Delete the Pods of a deleted pool. The garbage collector does not if the CRD is deleted too."""
         warm = self._state.warm
         pods = [pod for pod in warm.by_pool.get(uid, {}).values() if not pod.deleting]
-        if pods and (notes.generation or await self._confirm_deleted(pods[0])):
+        was_cached = notes.generation != 0
+        if pods and (was_cached or await self._confirm_deleted(pods[0])):
             await self._delete(notes, (pod for pod in pods if not warm.is_held(pod.uid)))
         elif not notes.creates:
             del self._notes[uid]
@@ -287,8 +321,9 @@ class PoolController:
 
     async def _confirm_deleted(self, pod: PodFacts) -> bool:
         """Return whether a Pod's pool, which the cache has never shown, really does not exist."""
+        pool_name = pod.warm.pool_name if pod.warm else ""
         try:
-            found = await self._state.api.get(pool_path(pod.namespace, pod.warm.pool_name if pod.warm else ""))
+            found = await self._state.api.get(pool_path(pod.namespace, pool_name))
         except ApiError as error:
             if error.not_found:
                 return True
@@ -296,16 +331,25 @@ class PoolController:
         return found is None or found["metadata"]["uid"] != pod.controller_uid
 
 
+def _first_failure(inventory: Inventory) -> str:
+    """Return why the first of the failed Pods has failed."""
+    problem = problem_of(inventory.failed[0]) if inventory.failed else ""
+    return problem or "it was not ready within lifetime.startDeadlineSeconds"
+
+
 def _take_blocking(notes: PoolNotes, inventory: Inventory) -> list[PodFacts]:
     """Take Pods to delete early, to make room for their replacements. Give up if that has not helped."""
-    reason = None if notes.backoff.problem is None else notes.backoff.problem.reason
-    if reason not in _NO_CAPACITY or inventory.starting or inventory.terminating or inventory.useless:
+    reason = notes.backoff.reason
+    if reason not in _NO_CAPACITY:
         return []
+    if inventory.starting or inventory.terminating or inventory.useless:
+        return []  # First wait until these Pods are ready or gone.
     blocking = [pod for pod in inventory.outdated if pod.uid in inventory.blocking]
     if reason == PlacedReason.QUOTA_EXCEEDED:
         blocking += inventory.unclaimable
     taken = blocking[: inventory.surge]
-    if not taken or notes.deleted_blocking >= max(2 * inventory.surge, inventory.wanted // 2):
+    max_deleted = max(2 * inventory.surge, inventory.wanted // 2)
+    if not taken or notes.deleted_blocking >= max_deleted:
         return []
     uids = {pod.uid for pod in taken}
     inventory.outdated = [pod for pod in inventory.outdated if pod.uid not in uids]

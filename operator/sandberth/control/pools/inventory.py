@@ -14,8 +14,8 @@ from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
 from sandberth.kube.resources.sandboxpool import SandboxPool
 
 _SURGE_DIVISOR = 10
-_MAX_MOVES = 2
-_CEILING_SECONDS = 30.0  # A burst of young Sandboxes closes a node only briefly.
+_MAX_STUCK_REPLACEMENTS = 2
+_UNCLAIMABLE_AFTER_SECONDS = 30.0  # A burst of new Sandboxes keeps a node at its memory ceiling only briefly.
 
 
 @dataclass(slots=True)
@@ -47,13 +47,15 @@ class Inventory:
     def missing(self) -> int:
         """How many Pods to give a node now."""
         current = len(self.ready) + len(self.starting)
-        return max(0, self.wanted - current - max(0, len(self.outdated) - self.surge))
+        replaced_later = max(0, len(self.outdated) - self.surge)
+        return max(0, self.wanted - current - replaced_later)
 
     @property
     def bindable(self) -> list[PodFacts]:
         return [pod for pod in self.unbound if pod.unbound is not None and not pod.unbound.gates]
 
     def take_ready(self, pods: list[PodFacts]) -> list[PodFacts]:
+        """Remove these Pods from `ready`, and return them."""
         leaving = {pod.uid for pod in pods}
         self.ready = [pod for pod in self.ready if pod.uid not in leaving]
         return pods
@@ -63,17 +65,18 @@ class Inventory:
         surplus = self.unbound[self.missing :]
         self.unbound = self.unbound[: self.missing]
         lacking = max(0, self.wanted - len(self.ready))
-        limits = (
-            (self.starting, lacking),
-            (self.outdated, lacking),
-            (self.unclaimable, lacking),
-            (self.ready, self.wanted),
-        )
-        for pods, kept in limits:
-            count = max(0, len(pods) - kept)
-            surplus += pods[:count]
-            del pods[:count]
+        surplus += _take_oldest(self.starting, keep=lacking)
+        surplus += _take_oldest(self.outdated, keep=lacking)
+        surplus += _take_oldest(self.unclaimable, keep=lacking)
+        surplus += _take_oldest(self.ready, keep=self.wanted)
         return surplus
+
+
+def _take_oldest(pods: list[PodFacts], *, keep: int) -> list[PodFacts]:
+    count = max(0, len(pods) - keep)
+    oldest = pods[:count]
+    del pods[:count]
+    return oldest
 
 
 def take_inventory(
@@ -82,41 +85,18 @@ def take_inventory(
     """Group a pool's Pods by state. `digest` and `requirements` describe its template, or are None if it is invalid."""
     warm = state.warm
     now_s = state.now_s()
-    max_age = pool.spec.max_age_seconds
     pods = [pod for pod in warm.by_pool.get(pool.uid, {}).values() if pod.namespace == pool.metadata.namespace]
     pods.sort(key=slot_of)
-    notes.ready_s = {
-        pod.uid: notes.ready_s.get(pod.uid) or (now_s if pod.uid in notes.created_s else _created_s(state, pod))
-        for pod in pods
-        if is_ready(pod)
-    }
-    notes.created_s = {pod.uid: notes.created_s.get(pod.uid) or _created_s(state, pod) for pod in pods}
-    notes.created_s |= {pod.uid: now_s for pod in pods if pod.unbound}  # The start deadline begins with the binding.
-    notes.last_slot = max(notes.last_slot, pool.status.last_slot, *map(slot_of, pods[-1:]))
-    inventory = Inventory(pool.spec.ready)
-    for pod in pods:
-        if warm.is_held(pod.uid):
-            continue
-        age = now_s - notes.created_s[pod.uid]
-        is_current = pod.warm is not None and pod.warm.digest == digest
-        is_renewed = pod.warm is not None and pod.warm.restarted_at == pool.restarted_at
-        if pod.deleting:
-            # A pool does not delete more Pods to make room while some are still terminating. Do not count a terminating
-            # Pod on an unusable node, because it may never disappear.
-            inventory.terminating += _has_usable_node(state, pod, None)
-        elif pod.unbound is not None and is_current and pod.attempt_id and pod.uid not in warm.discarded:
-            (inventory.unbound if is_renewed else inventory.useless).append(pod)
-        elif pod.uid in warm.discarded or not _has_usable_node(state, pod, requirements if is_current else None):
-            inventory.useless.append(pod)
-        elif is_ready(pod):
-            is_fresh = is_current and is_renewed and now_s - notes.ready_s[pod.uid] < max_age
-            (inventory.ready if is_fresh else inventory.outdated).append(pod)
-        elif not is_current:
-            inventory.useless.append(pod)
-        elif pod.terminal or pod.ended or age > _deadline_seconds(state, pool, pod):
-            inventory.failed.append(pod)
-        else:
-            inventory.starting.append(pod)
+    _update_timestamps(state, notes, pods, now_s)
+    highest_slot = slot_of(pods[-1]) if pods else 0
+    notes.last_slot = max(notes.last_slot, pool.status.last_slot, highest_slot)
+
+    unclaimed = [pod for pod in pods if not warm.is_held(pod.uid)]
+    live = [pod for pod in unclaimed if not pod.deleting]
+    inventory = _group_by_state(state, pool, notes, live, digest=digest, requirements=requirements, now_s=now_s)
+    # A pool does not delete more Pods to make room while some are still terminating. Do not count a terminating Pod on
+    # an unusable node, because it may never disappear.
+    inventory.terminating = sum(1 for pod in unclaimed if pod.deleting and _has_usable_node(state, pod))
     _take_stuck(inventory, notes)
     if requirements is not None:
         _take_unclaimable(state, inventory, notes, requirements)
@@ -124,54 +104,123 @@ def take_inventory(
     return inventory
 
 
+def _update_timestamps(state: State, notes: PoolNotes, pods: list[PodFacts], now_s: float) -> None:
+    """Note when each Pod was created and when it became ready, and forget the Pods that are gone."""
+    ready_s = {}
+    for pod in filter(is_ready, pods):
+        if noted_s := notes.ready_s.get(pod.uid):
+            ready_s[pod.uid] = noted_s
+        elif pod.uid in notes.created_s:
+            ready_s[pod.uid] = now_s
+        else:
+            ready_s[pod.uid] = _estimate_created_s(state, pod)
+    notes.ready_s = ready_s
+
+    notes.created_s = {pod.uid: notes.created_s.get(pod.uid) or _estimate_created_s(state, pod) for pod in pods}
+    for pod in pods:
+        if pod.unbound:
+            notes.created_s[pod.uid] = now_s  # The start deadline begins with the binding.
+
+
+def _group_by_state(
+    state: State,
+    pool: SandboxPool,
+    notes: PoolNotes,
+    pods: list[PodFacts],
+    *,
+    digest: str | None,
+    requirements: Requirements | None,
+    now_s: float,
+) -> Inventory:
+    inventory = Inventory(wanted=pool.spec.ready)
+    max_age_seconds = pool.spec.max_age_seconds
+    for pod in pods:
+        is_current = pod.warm is not None and pod.warm.digest == digest
+        is_after_restart = pod.warm is not None and pod.warm.restarted_at == pool.restarted_at
+        is_discarded = pod.uid in state.warm.discarded
+        waits_for_node = pod.unbound is not None and bool(pod.attempt_id)
+        # The Pod of an earlier template need not meet the requirements of the current one.
+        node_requirements = requirements if is_current else None
+        age_seconds = now_s - notes.created_s[pod.uid]
+
+        if is_discarded:
+            group = inventory.useless
+        elif waits_for_node and is_current:
+            group = inventory.unbound if is_after_restart else inventory.useless
+        elif not _has_usable_node(state, pod, node_requirements):
+            group = inventory.useless
+        elif is_ready(pod):
+            is_fresh = is_current and is_after_restart and now_s - notes.ready_s[pod.uid] < max_age_seconds
+            group = inventory.ready if is_fresh else inventory.outdated
+        elif not is_current:
+            group = inventory.useless
+        elif pod.terminal or pod.ended or age_seconds > _deadline_seconds(state, pool, pod):
+            group = inventory.failed
+        else:
+            group = inventory.starting
+        group.append(pod)
+    return inventory
+
+
 def _take_stuck(inventory: Inventory, notes: PoolNotes) -> None:
     """Count the Pods that their nodes cannot start as failed, unless the template seems to fail everywhere."""
     if inventory.ready:
-        notes.moves = 0
+        notes.stuck_replacements = 0
     stuck = {pod.uid: pod for pod in inventory.starting if pod.start_failure and not pod.ran}
-    if stuck and notes.moves < _MAX_MOVES:
-        notes.moves += 1
+    if stuck and notes.stuck_replacements < _MAX_STUCK_REPLACEMENTS:
+        notes.stuck_replacements += 1
         inventory.failed += stuck.values()
         inventory.starting = [pod for pod in inventory.starting if pod.uid not in stuck]
 
 
 def _take_unclaimable(state: State, inventory: Inventory, notes: PoolNotes, requirements: Requirements) -> None:
+    """Move the ready Pods whose node has long been at its memory ceiling to `unclaimable`."""
     now_s = state.now_s()
-    nodes = filter(None, map(state.fleet.by_name, {pod.node_name for pod in inventory.ready}))
-    notes.at_ceiling_since_s = {
-        node.facts.name: notes.at_ceiling_since_s.get(node.facts.name, now_s)
-        for node in nodes
-        if exceeds_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False)
-    }
-    closed = {name for name, since_s in notes.at_ceiling_since_s.items() if now_s - since_s >= _CEILING_SECONDS}
-    inventory.unclaimable = inventory.take_ready([pod for pod in inventory.ready if pod.node_name in closed])
+    node_names = {pod.node_name for pod in inventory.ready}
+    at_ceiling_since_s = {}
+    for name in node_names:
+        node = state.fleet.by_name(name)
+        if node is not None and exceeds_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False):
+            at_ceiling_since_s[name] = notes.at_ceiling_since_s.get(name, now_s)
+    notes.at_ceiling_since_s = at_ceiling_since_s
+    full = {name for name, since_s in at_ceiling_since_s.items() if now_s - since_s >= _UNCLAIMABLE_AFTER_SECONDS}
+    inventory.unclaimable = inventory.take_ready([pod for pod in inventory.ready if pod.node_name in full])
 
 
 def problem_of(pod: PodFacts) -> str:
     """Return what keeps a Pod from being ready, or "" if it is starting normally."""
-    if pod.reason or pod.unschedulable:
-        return pod.unschedulable or f"{pod.reason}: {pod.message}"
+    if pod.unschedulable:
+        return pod.unschedulable
+    if pod.reason:
+        return f"{pod.reason}: {pod.message}"
     if pod.start_failure:
         return pod.start_failure
     if pod.waiting_reason not in ORDINARY_WAITS:
         return f"{pod.waiting_reason}: {pod.waiting_message}"
     if pod.terminal or pod.ended:
-        ended = pod.ended or f"its program ended with exit code {pod.exit_code or 0} {pod.exit_message}".rstrip()
-        return f"{ended}; the template needs a command that keeps running, or start: OnClaim"
+        exit_message = f"its program ended with exit code {pod.exit_code or 0} {pod.exit_message}".rstrip()
+        cause = pod.ended or exit_message
+        return f"{cause}; the template needs a command that keeps running, or start: OnClaim"
     return ""
 
 
-def _created_s(state: State, pod: PodFacts) -> float:
+def _estimate_created_s(state: State, pod: PodFacts) -> float:
     """Estimate the creation time of a Pod that an earlier leader created, on this process's monotonic clock."""
     created = moment(pod.created_at) if is_ready(pod) else None
-    return state.now_s() - (0.0 if created is None else max(0.0, state.wall_s() - created.timestamp()))
+    now_s = state.now_s()
+    if created is None:
+        return now_s
+    age_seconds = max(0.0, state.wall_s() - created.timestamp())
+    return now_s - age_seconds
 
 
-def _has_usable_node(state: State, pod: PodFacts, requirements: Requirements | None) -> bool:
+def _has_usable_node(state: State, pod: PodFacts, requirements: Requirements | None = None) -> bool:
     node = state.fleet.by_name(pod.node_name)
     if node is None or pod.node_uid not in {"", node.facts.uid}:
         return False
-    return node.unschedulable_reason is None if requirements is None else admits(node, requirements)
+    if requirements is None:
+        return node.unschedulable_reason is None
+    return admits(node, requirements)
 
 
 def _deadline_seconds(state: State, pool: SandboxPool, pod: PodFacts) -> float:

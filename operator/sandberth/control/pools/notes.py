@@ -11,7 +11,7 @@ from sandberth.kube.resources.pods import PodFacts
 
 _FAILURES_FORGOTTEN_SECONDS = 120.0
 _AVOID_NODE_SECONDS = 30.0
-_FEW_NODES = 3  # If more than this many nodes reject a pool's Pods, the pool's template is probably at fault.
+_MAX_REJECTING_NODES = 3  # If more nodes reject a pool's Pods, its template is probably at fault.
 
 
 class Problem(NamedTuple):
@@ -33,6 +33,10 @@ class PoolBackoff:
     _pod_failed_s: float = -inf
     _avoided_until_s: dict[str, float] = field(default_factory=dict)
 
+    @property
+    def reason(self) -> str | None:
+        return None if self.problem is None else self.problem.reason
+
     def wait(self, problem: Problem, until_s: float) -> None:
         """Record why the pool cannot create Pods, and delay its next create until `until_s`."""
         self.problem = problem
@@ -47,9 +51,9 @@ class PoolBackoff:
             return
         self.pod_failure = f"Pod {failed[0].name}: {why}"
         self._pod_failed_s = now_s
-        rejected = [pod for pod in failed if not pod.ran and (pod.terminal or not pod.bound or pod.start_failure)]
+        rejected = [pod for pod in failed if _is_rejected_by_node(pod)]
         self._avoided_until_s |= {pod.node_uid: now_s + _AVOID_NODE_SECONDS for pod in rejected}
-        blames_template = len(rejected) < len(failed) or len(self._avoided_until_s) > _FEW_NODES
+        blames_template = len(rejected) < len(failed) or len(self._avoided_until_s) > _MAX_REJECTING_NODES
         if blames_template and self.retry_at_s <= now_s:
             if self._pod_failures:
                 self.retry_at_s = now_s + pause_seconds(self._pod_failures, rng)
@@ -61,9 +65,16 @@ class PoolBackoff:
         return set(self._avoided_until_s)
 
 
+def _is_rejected_by_node(pod: PodFacts) -> bool:
+    """Return whether a failed Pod's node, rather than its program, may be to blame."""
+    if pod.ran:
+        return False
+    return pod.terminal or not pod.bound or bool(pod.start_failure)
+
+
 @dataclass(slots=True)
 class PoolNotes:
-    """Holds the in-memory state of one pool. The dictionaries are keyed by the UID of a Pod."""
+    """Holds what the operator has noted about one pool. The dictionaries are keyed by the UID of a Pod."""
 
     generation: int = 0
     backoff: PoolBackoff = field(default_factory=PoolBackoff)
@@ -77,12 +88,12 @@ class PoolNotes:
     deleted: dict[str, int] = field(default_factory=dict)
     # How many outdated warm Pods the pool has deleted to make room. The count restarts when the pool creates a Pod.
     deleted_blocking: int = 0
-    moves: int = 0  # How often stuck Pods were replaced since the pool last had a ready one.
+    stuck_replacements: int = 0  # How often stuck Pods were replaced since the pool last had a ready one.
     # After Pod Security has rejected a root Pod of the pool, the pool creates non-root Pods until this time.
     non_root_until_s: float = -inf
     lacks_nodes_since_s: float = inf
-    avoids_full_nodes: bool = False  # Whether its unbound Pods get the term for autoscalers.
-    left_spare_s: float = -inf  # When Pods were last taken off spare nodes.
+    avoids_full_nodes: bool = False  # Whether its unbound Pods get an anti-affinity to full nodes.
+    left_spare_nodes_s: float = -inf  # When Pods were last taken off spare nodes.
     launcher_checked_s: float = -inf
     status_written_s: float = -inf
     errors: int = 0  # Counts the pool's consecutive failed reconciles.
@@ -92,5 +103,5 @@ class PoolNotes:
         self.generation = generation
         self.backoff = PoolBackoff()
         self.deleted_blocking = 0
-        self.moves = 0
+        self.stuck_replacements = 0
         self.non_root_until_s = -inf

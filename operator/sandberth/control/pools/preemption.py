@@ -1,4 +1,7 @@
-"""Deletes warm Pods whose capacity or quota other Pods wait for, and keeps pools from taking it back."""
+"""Deletes warm Pods whose capacity or quota other Pods wait for, and keeps pools from taking it back.
+
+This module chooses the victims for capacity. `quotas.py` and `conflicts.py` choose those for the other reasons.
+"""
 
 import asyncio
 import logging
@@ -6,46 +9,38 @@ import re
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
-from http import HTTPStatus
 from itertools import islice
 from math import inf
-from typing import Any, NamedTuple, Protocol
+from typing import Protocol
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.warmpods import is_ready
 from sandberth.control.pools.conflicts import Conflicts
-from sandberth.control.scheduling.quota import counts_warm_pod, quota_name, quota_victims
+from sandberth.control.pools.quotas import QuotaPreemption
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.preemption import Demand, Plan
 from sandberth.core.resources import ZERO
-from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.paths import pod_path, quota_path
+from sandberth.kube.api.paths import pod_path
 from sandberth.kube.api.retries import pause_after
 from sandberth.kube.podbuilding.template import scheduler_fields, volume_claims
 from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.podrequests import PodSpecError
 from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandboxpool import SandboxPool
 
 LOG = logging.getLogger(__name__)
 _INTERVAL_SECONDS = 0.1
 # After a round of preemption, pause for 19 times its CPU time, so that preemption uses at most 5 % of a core.
 _PAUSE_FACTOR = 19
-# One round of preemption considers at most this many unschedulable Pods. The same limit applies separately to Sandboxes
-# that wait for a node, and to those that wait for quota.
-_MAX_DEMANDS = 100
+# This limit applies separately to unschedulable Pods, and to Sandboxes that wait for a node.
+_MAX_DEMANDS_PER_ROUND = 100
 _SHORTAGE = re.compile("Insufficient |Too many pods|free ports")  # Matches kube-scheduler's messages about a shortage.
 # Preemption stops making room for a Pod that stays unbound this long although a node has room for it. kube-scheduler
 # retries within 10 s, so something else must block the Pod.
 _BIND_SECONDS = 20.0
 _IGNORE_SECONDS = 300.0
-_QUOTA_LAG_SECONDS = 0.5  # A ResourceQuota's usage takes about this long to reflect a deleted Pod.
-_QUOTA_KEPT_SECONDS = 5.0
-# The operator deletes warm Pods at most this many times to free quota for one Sandbox. Deleting may not help: a second
-# quota may be full, or the operator may not be allowed to read the quota's scopes.
-_QUOTA_TRIES = 3
 
 
 class WaitingSandboxes(Protocol):
@@ -73,20 +68,6 @@ class _Unschedulable:
     ignored_until_s: float = 0.0
 
 
-class _QuotaTries(NamedTuple):
-    rounds: int = 0  # How many times warm Pods were deleted to free quota for this Sandbox.
-    message: str = ""  # The quota error for which warm Pods were last deleted.
-    deleted_s: float = -inf
-
-    def may_try_again(self, message: str, now_s: float) -> bool:
-        """Return whether this quota error justifies another deletion.
-
-        An unchanged message soon after a deletion probably means that Kubernetes has not recounted the quota yet.
-        """
-        is_repeated = message == self.message and now_s - self.deleted_s < _QUOTA_KEPT_SECONDS
-        return self.rounds < _QUOTA_TRIES and not is_repeated
-
-
 class Preemption:
     """Deletes warm Pods to make room for other Pods. `kept` has the UIDs of the nodes where that room is kept free."""
 
@@ -94,27 +75,24 @@ class Preemption:
         self.kept: set[str] = set()
         self._state = state
         self._sandboxes = sandboxes
-        self.conflicts = Conflicts(state)
+        self._conflicts = Conflicts(state)
+        self._quotas = QuotaPreemption(state, sandboxes.over_quota)
         self._unschedulable: dict[str, _Unschedulable] = {}
-        self._quota_freed_s: dict[str, float] = {}
-        # The spec of each ResourceQuota and the time when it was read, by namespace and name.
-        self._quotas: dict[tuple[str, str], tuple[dict[str, Any], float]] = {}
-        self._quota_tries: dict[str, _QuotaTries] = {}
         self._victims: set[str] = set()  # The UIDs of the warm Pods that the last round of preemption chose to delete.
         self._deleted: set[str] = set()  # The UIDs of preempted Pods that are still in the cache.
         self._deletes = asyncio.Semaphore(state.api.deletes.most)
         state.stores.pods.subscribe(self._handle_pod)
 
-    def needs_quota(self, namespace: str) -> bool:
-        """Return whether quota was just freed for a Sandbox of this namespace."""
-        return self._state.now_s() - self._quota_freed_s.get(namespace, -inf) < _QUOTA_KEPT_SECONDS
+    def must_wait(self, pool: SandboxPool) -> bool:
+        """Return whether a refill would take back the quota, or restore the conflict, for which Pods were deleted."""
+        return self._quotas.was_just_freed(pool.metadata.namespace) or self._conflicts.is_paused(pool.uid)
 
     def keep_from_pool(self, requirements: Requirements, node: Node) -> bool:
         """Keep a node from a new warm Pod if a waiting Sandbox needs the room. Return whether it was kept."""
         return self._sandboxes.keep_from_pool(requirements, node)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
-        if new is not None and not new.node_name and not new.deleting and _SHORTAGE.search(new.unschedulable or ""):
+        if new is not None and _waits_for_capacity(new):
             self._unschedulable.setdefault(new.uid, _Unschedulable(new))
         elif old is not None:
             self._unschedulable.pop(old.uid, None)
@@ -139,18 +117,24 @@ class Preemption:
         if not state.warm.pools and not state.warm.pods:
             self.kept = set()
             return 0.0
-        due = (each for each in reversed(self._unschedulable.values()) if each.ignored_until_s <= state.now_s())
-        waiting = list(islice(due, _MAX_DEMANDS))
-        await asyncio.gather(*(self._read(each) for each in waiting if each.demand is None))
-        others = [*await self.conflicts.choose_victims(), *await self._choose_for_quota()]
+        newest_first = reversed(self._unschedulable.values())
+        due = (each for each in newest_first if each.ignored_until_s <= state.now_s())
+        waiting = list(islice(due, _MAX_DEMANDS_PER_ROUND))
+        await asyncio.gather(*(self._read_demand(each) for each in waiting if each.demand is None))
+        for_conflicts = await self._conflicts.choose_victims()
+        for_quotas = await self._quotas.choose_victims()
+
         began_s = time.process_time()
         self._deleted = {uid for uid in self._deleted if uid in state.warm.pods}
-        unclaimed = (uid for uid in others if not state.warm.is_held(uid))
-        victims = self._victims = {*self._plan_for_capacity(waiting), *unclaimed} - self._deleted
+        victims = set(self._plan_for_capacity(waiting))
+        # A Sandbox may have claimed one of these Pods while they were being chosen.
+        victims.update(uid for uid in for_conflicts + for_quotas if not state.warm.is_held(uid))
+        self._victims = victims - self._deleted
         pause = _PAUSE_FACTOR * (time.process_time() - began_s)
-        for uid in victims:
+
+        for uid in self._victims:
             state.warm.discard(uid)
-        await asyncio.gather(*map(self._delete, victims))
+        await asyncio.gather(*map(self._delete, self._victims))
         return pause
 
     async def _delete(self, uid: str) -> None:
@@ -164,10 +148,11 @@ class Preemption:
     def is_deleting(self, uid: str) -> bool:
         return uid in self._victims or uid in self._deleted
 
-    async def _read(self, waiting: _Unschedulable) -> None:
+    async def _read_demand(self, waiting: _Unschedulable) -> None:
         """Read the constraints of a Pod, which the cache does not keep."""
         pod = waiting.pod
-        spec = (await self._state.api.get(pod_path(pod.namespace, pod.name)) or {}).get("spec", {})
+        body = await self._state.api.get(pod_path(pod.namespace, pod.name)) or {}
+        spec = body.get("spec", {})
         volumes = await Validator(self._state).volumes(pod.namespace, volume_claims(spec))
         try:
             requirements = Requirements(ZERO, pod.requests, constraints=constraints_of(spec, volumes=volumes))
@@ -175,18 +160,21 @@ class Preemption:
             waiting.ignored_until_s = inf
             return
         depends_on_pods = any(not field.startswith("volumes") for field in scheduler_fields(spec))
-        priority = pod.priority if pod.owner_uid is None else inf
+        priority = pod.priority if pod.owner_uid is None else inf  # A Sandbox's Pod outranks every warm Pod.
         waiting.demand = Demand(requirements, by_scheduler=True, on_every_node=depends_on_pods, priority=priority)
 
     def _plan_for_capacity(self, pods: list[_Unschedulable]) -> list[str]:
         state = self._state
-        now_s = self._state.now_s()
+        now_s = state.now_s()
         plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of, now_s=now_s)
-        for demand in self._sandboxes.without_node()[-_MAX_DEMANDS:]:
+        for demand in self._sandboxes.without_node()[-_MAX_DEMANDS_PER_ROUND:]:
             plan.add(demand)
         for each in reversed(pods):
-            has_room = each.pod.uid in self._unschedulable and each.demand is not None and plan.add(each.demand)
-            each.has_room_since_s = min(each.has_room_since_s, now_s) if has_room else inf
+            is_still_waiting = each.pod.uid in self._unschedulable
+            if is_still_waiting and each.demand is not None and plan.add(each.demand):
+                each.has_room_since_s = min(each.has_room_since_s, now_s)
+            else:
+                each.has_room_since_s = inf
             if now_s - each.has_room_since_s > _BIND_SECONDS:
                 each.has_room_since_s = inf
                 each.ignored_until_s = now_s + _IGNORE_SECONDS
@@ -197,41 +185,8 @@ class Preemption:
         pod = self._state.warm.pods.get(uid)
         return 0 if pod is None else pod.priority
 
-    async def _choose_for_quota(self) -> list[str]:
-        """Return the UIDs of the warm Pods whose deletion lets waiting Sandboxes fit into their quota."""
-        warm = self._state.warm
-        now_s = self._state.now_s()
-        chosen = list[str]()
-        self._quotas = {key: each for key, each in self._quotas.items() if now_s - each[1] < _QUOTA_KEPT_SECONDS}
-        self._quota_freed_s = {name: at_s for name, at_s in self._quota_freed_s.items() if self.needs_quota(name)}
-        tries = {uid: each for uid, each in self._quota_tries.items() if now_s - each.deleted_s < _IGNORE_SECONDS}
-        self._quota_tries = tries
-        untried = _QuotaTries()
-        for namespace in list(warm.pools):
-            since_s = self._quota_freed_s.get(namespace, now_s - _QUOTA_KEPT_SECONDS) + _QUOTA_LAG_SECONDS
-            rejections = self._sandboxes.over_quota(namespace, since_s)
-            due = ((uid, text) for uid, text in rejections if tries.get(uid, untried).may_try_again(text, now_s))
-            messages = dict(islice(due, _MAX_DEMANDS))
-            for name in set(map(quota_name, messages.values())) - {""}:
-                spec = await self._read_quota(namespace, name)
-                pods = [pod for pod in warm.pods.values() if pod.namespace == namespace and counts_warm_pod(spec, pod)]
-                pods = [pod for pod in pods if not pod.terminal and not warm.is_held(pod.uid)]
-                rejected = {uid: message for uid, message in messages.items() if quota_name(message) == name}
-                if victims := quota_victims(rejected.values(), sorted(pods, key=is_ready)):
-                    self._quota_freed_s[namespace] = now_s
-                    for uid, message in rejected.items():
-                        tries[uid] = _QuotaTries(tries.get(uid, untried).rounds + 1, message, now_s)
-                    chosen += (pod.uid for pod in victims)
-        return chosen
 
-    async def _read_quota(self, namespace: str, name: str) -> dict[str, Any]:
-        """Return the spec of a ResourceQuota. Without permission it is empty, so the quota seems to count every Pod."""
-        if (namespace, name) not in self._quotas:
-            try:
-                quota = await self._state.api.get(quota_path(namespace, name))
-            except ApiError as error:
-                if error.status != HTTPStatus.FORBIDDEN:
-                    raise
-                quota = None
-            self._quotas[namespace, name] = (quota or {}).get("spec") or {}, self._state.now_s()
-        return self._quotas[namespace, name][0]
+def _waits_for_capacity(pod: PodFacts) -> bool:
+    if pod.node_name or pod.deleting:
+        return False
+    return _SHORTAGE.search(pod.unschedulable or "") is not None

@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from dataclasses import replace
-from itertools import chain
 from math import inf
 
 from sandberth.control.cache.cluster import State
@@ -36,13 +35,15 @@ from sandberth.kube.resources.sandboxpool import SandboxPool
 
 # A pool starts at most this many Pods on a node at once, because a busy kubelet is slow to act on a claim.
 MAX_STARTING_PER_NODE = 4
-_CREATES_AT_ONCE = 8
-_LOW_DIVISOR = 4
+_MAX_CONCURRENT_CREATES = 8
+_LOW_DIVISOR = 4  # A pool runs low when it has less than a quarter of its Pods.
 _NO_NODE_RETRY_SECONDS = 1.0
 _LAUNCHER_CHECK_SECONDS = 30.0
 _GIVING_WAY = Problem(PoolReason.GIVING_WAY, "other Pods wait for the capacity or the quota")
-_TAKEN_OVER = Problem(PlacedReason.NO_ELIGIBLE_NODE, "it cannot ask for nodes, because admission changes schedulerName")
-_TAKEN_OVER_SECONDS = 60.0
+_SCHEDULER_CHANGED = Problem(
+    PlacedReason.NO_ELIGIBLE_NODE, "it cannot ask for nodes, because admission changes schedulerName"
+)
+_SCHEDULER_CHANGED_RETRY_SECONDS = 60.0
 
 
 class Refill:
@@ -76,12 +77,14 @@ class Refill:
             reason = PoolReason.FILLING if obstacle.is_brief else obstacle.reason
             self._wait(notes, Problem(reason, obstacle.message))
             return
-        if self._preemption.needs_quota(pool.metadata.namespace) or self._preemption.conflicts.is_paused(pool.uid):
+        if self._preemption.must_wait(pool):
             self._wait(notes, _GIVING_WAY)
             return
-        if (decision := self._place(template, notes, inventory)) is not None:
-            self._wait(notes, problem := self._no_node(template, decision))
-            if problem is not _GIVING_WAY and Rejection.STARTING not in decision.rejected:
+        failed_choice = self._place(template, notes, inventory)
+        if failed_choice is not None:
+            problem = self._no_node_problem(template, failed_choice)
+            self._wait(notes, problem)
+            if problem is not _GIVING_WAY and Rejection.STARTING not in failed_choice.rejected:
                 await ask_for_nodes(self._state, template, notes, inventory)
         await self.send(pool.uid, notes)
 
@@ -89,22 +92,22 @@ class Refill:
         """Send the pool's creates and bindings. Those that get no response are kept for a retry."""
         results = await asyncio.gather(*(self._send(uid, notes, create) for create in notes.creates))
         notes.creates = [create for create in notes.creates if create.open_request is not None]
-        if (error := next(filter(None, results), None)) is None:
+        errors = [error for error in results if error is not None]
+        if not errors:
             notes.backoff.rejections = 0
-        elif "violates PodSecurity" in str(error) and notes.non_root_until_s <= self._state.now_s():
+        elif "violates PodSecurity" in str(errors[0]) and notes.non_root_until_s <= self._state.now_s():
             notes.non_root_until_s = self._state.now_s() + RECHECK_SECONDS
         else:
-            self._back_off(notes, error)
+            self._back_off(notes, errors[0])
 
     def take_misplaced(self, template: Template, notes: PoolNotes, inventory: Inventory) -> list[PodFacts]:
         """Remove and return the ready Pods that should be replaced because their node is spare."""
-        state = self._state
         if not inventory.ready:
             notes.spare_since_s = {}
             return []
         requirements = self._as_admitted(template.requirements, inventory.ready[-1])
-        unusable = notes.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(template.pool)
-        return sparenodes.take_pods(state, requirements, notes, inventory, frozenset(unusable))
+        unusable = self._refresh_unusable_nodes(template.pool, notes)
+        return sparenodes.take_pods(self._state, requirements, notes, inventory, frozenset(unusable))
 
     async def _send(self, uid: str, notes: PoolNotes, create: Attempts) -> SandberthError | None:
         try:
@@ -114,9 +117,11 @@ class Refill:
             return None
         except (Rejected, Unanswered) as failure:
             return failure.error
-        if pod is not None and not pod.node_name and pod.unbound is None and not pod.deleting:
-            self._wait(notes, _TAKEN_OVER, _TAKEN_OVER_SECONDS)
-        elif pod is not None and pod.unbound is None:
+        if pod is None or pod.unbound is not None:
+            return None
+        if not pod.node_name and not pod.deleting:
+            self._wait(notes, _SCHEDULER_CHANGED, _SCHEDULER_CHANGED_RETRY_SECONDS)
+        else:
             notes.deleted_blocking = 0
             notes.created_s[pod.uid] = self._state.now_s()
         return None
@@ -128,73 +133,109 @@ class Refill:
         is_low = len(inventory.ready) + len(inventory.starting) < inventory.wanted / _LOW_DIVISOR
         if not is_low and claims.is_burst(now_s):
             return 0
-        is_busy = self._state.api.creates.in_flight or claims.is_claiming(now_s)
-        return 1 if notes.backoff.rejections or (is_busy and not is_low) else min(inventory.missing, _CREATES_AT_ONCE)
+        is_busy = self._state.api.creates.in_flight > 0 or claims.is_claiming(now_s)
+        if notes.backoff.rejections or (is_busy and not is_low):
+            return 1
+        return min(inventory.missing, _MAX_CONCURRENT_CREATES)
 
     def _place(self, template: Template, notes: PoolNotes, inventory: Inventory) -> NodeChoice | None:
-        """Reserve nodes for some Pods, the unbound ones first. Return the decision if there is no node for any."""
+        """Reserve nodes for some Pods, the unbound ones first. Return the failed choice if there is no node for any."""
         state = self._state
-        pool = template.pool
-        starting = Counter(pod.node_uid for pod in inventory.starting if pod.phase == "Pending")
-        unusable = notes.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(pool)
-        # Admission may add containers or requests to a Pod, so a pool first creates a single Pod to learn its real
-        # size.
-        example = next(chain(reversed(inventory.starting), reversed(inventory.ready)), None)
-        requirements = template.requirements if example is None else self._as_admitted(template.requirements, example)
-        count = 1 if example is None else self._batch_size(notes, inventory)
-        pods: list[PodFacts | None] = [*inventory.bindable[:count]]
-        if pods:  # Admission may allow more nodes, but a pool keeps its Pods only on those that its template allows.
+        starting_by_node = Counter(pod.node_uid for pod in inventory.starting if pod.phase == "Pending")
+        unusable = self._refresh_unusable_nodes(template.pool, notes)
+        examples = inventory.starting or inventory.ready
+        if examples:
+            requirements = self._as_admitted(template.requirements, examples[-1])
+            batch_size = self._batch_size(notes, inventory)
+        else:
+            # Admission may add containers or requests, so a pool first creates a single Pod to learn its real size.
+            requirements = template.requirements
+            batch_size = 1
+
+        to_bind = inventory.bindable[:batch_size]
+        if to_bind:
+            # Admission may allow more nodes, but a pool keeps its Pods only on those that its template allows.
             unusable |= {uid for uid, node in state.fleet.nodes.items() if not admits(node, requirements)}
-        pods += [None] * min(count - len(pods), inventory.missing - len(inventory.unbound))
-        for pod in pods:
+        create_count = min(batch_size - len(to_bind), inventory.missing - len(inventory.unbound))
+        to_create = [None] * create_count  # None stands for a Pod that does not exist yet.
+
+        for pod in [*to_bind, *to_create]:
             slot = template.next_slot(state, notes) if pod is None else slot_of(pod)
-            needs = requirements if pod is None else as_admitted(requirements, pod)
-            busy = {uid for uid, count in starting.items() if count >= MAX_STARTING_PER_NODE}
-            if busy:  # Wait for the busy nodes rather than keep a spare one alive.
-                busy |= sparenodes.uids(state, needs)
-            request = state.request(needs, frozenset(unusable | busy | self._preemption.kept))
-            while (decision := choose(request)).chosen and self._preemption.keep_from_pool(needs, decision.chosen.node):
-                request = replace(request, kept=request.kept | {decision.chosen.node.facts.uid})
-            if decision.chosen is None:
-                return None if busy or notes.creates else decision
-            state.metrics.count_image(reserve(request, pool.attempt_id(slot), decision.chosen.node))
+            pod_requirements = requirements if pod is None else as_admitted(requirements, pod)
+            throttled = self._throttled_nodes(starting_by_node, pod_requirements)
+            request = state.request(pod_requirements, frozenset(unusable | throttled | self._preemption.kept))
+            choice = choose(request)
+            while choice.chosen and self._preemption.keep_from_pool(pod_requirements, choice.chosen.node):
+                request = replace(request, kept=request.kept | {choice.chosen.node.facts.uid})
+                choice = choose(request)
+            if choice.chosen is None:
+                if throttled or notes.creates:
+                    return None  # A throttled node will take it later, or another Pod has got a node.
+                return choice
+
+            node = choice.chosen.node
+            image_presence = reserve(request, template.pool.attempt_id(slot), node)
+            state.metrics.count_image(image_presence)
             notes.last_slot = max(slot, notes.last_slot)
-            starting[decision.chosen.node.facts.uid] += 1
-            notes.creates.append(self._request(template, notes, decision.chosen.node, pod))
+            starting_by_node[node.facts.uid] += 1
+            notes.creates.append(self._build_request(template, notes, node, slot, pod))
         return None
+
+    def _throttled_nodes(self, starting_by_node: Counter[str], requirements: Requirements) -> set[str]:
+        """Return the UIDs of the nodes that get no Pod of the pool until some of its Pods have started."""
+        throttled = {uid for uid, count in starting_by_node.items() if count >= MAX_STARTING_PER_NODE}
+        if throttled:  # Wait for these nodes rather than keep a spare one alive.
+            throttled |= sparenodes.uids(self._state, requirements)
+        return throttled
 
     def _as_admitted(self, requirements: Requirements, example: PodFacts) -> Requirements:
         """Return a template's requirements with the requests of one of its Pods, if admission has changed them."""
         node = self._state.fleet.by_name(example.node_name)
         percent = self._state.flags.best_of_k_max_overcommit
-        asked = requirements.requests_at(percent if node is None else node.overcommit_percent(percent))
+        if node is not None:
+            percent = node.overcommit_percent(percent)
+        expected = requirements.requests_at(percent)
+        if example.requests == expected:
+            return requirements
         # If the Pod differs from the template only in its CPU request, do not assume that admission changed the Pod.
         # The request depends on the CPU overcommitment setting, which may have changed since the Pod was created.
-        if example.requests == asked or (
-            requirements.divides_cpu and replace(example.requests, cpu_millicores=asked.cpu_millicores) == asked
-        ):
+        if requirements.divides_cpu and replace(example.requests, cpu_millicores=expected.cpu_millicores) == expected:
             return requirements
         return replace(requirements, nominal=example.nominal, requests=example.requests, divides_cpu=False)
 
+    def _refresh_unusable_nodes(self, pool: SandboxPool, notes: PoolNotes) -> set[str]:
+        avoided = notes.backoff.refresh_avoided_nodes(self._state.now_s())
+        return avoided | self._nodes_without_launcher(pool)
+
     def _nodes_without_launcher(self, pool: SandboxPool) -> set[str]:
-        nodes = self._state.fleet.nodes if pool.spec.on_claim else {}
-        supported = launcher.ARCHITECTURES
-        return {uid for uid, node in nodes.items() if node.facts.labels.get(ARCHITECTURE_LABEL) not in supported}
+        if not pool.spec.on_claim:
+            return set()
+        return {
+            uid
+            for uid, node in self._state.fleet.nodes.items()
+            if node.facts.labels.get(ARCHITECTURE_LABEL) not in launcher.ARCHITECTURES
+        }
 
-    def _request(self, template: Template, notes: PoolNotes, node: Node, pod: PodFacts | None) -> Attempts:
+    def _build_request(
+        self, template: Template, notes: PoolNotes, node: Node, slot: int, pod: PodFacts | None
+    ) -> Attempts:
+        """Return the request that binds an unbound Pod to the node, or creates one there if `pod` is None."""
         state = self._state
-        slot = notes.last_slot if pod is None else slot_of(pod)
-        percent = node.overcommit_percent(state.flags.best_of_k_max_overcommit)
-        body = template.build(state, notes, node.facts, percent) if pod is None else binding(pod, node.facts)
-        attempt_id = template.pool.attempt_id(slot)
-        pod_uid = "" if pod is None else pod.uid
-        return Attempts(state.now_s(), OpenRequest(slot, attempt_id, node.facts.name, body, binds_pod_uid=pod_uid))
+        if pod is None:
+            percent = node.overcommit_percent(state.flags.best_of_k_max_overcommit)
+            body = template.build(state, notes, node.facts, percent)
+            pod_uid = ""
+        else:
+            body = binding(pod, node.facts)
+            pod_uid = pod.uid
+        request = OpenRequest(slot, template.pool.attempt_id(slot), node.facts.name, body, binds_pod_uid=pod_uid)
+        return Attempts(state.now_s(), request)
 
-    def _no_node(self, template: Template, decision: NodeChoice) -> Problem:
-        if self._preemption.kept or Rejection.KEPT in decision.rejected:
+    def _no_node_problem(self, template: Template, choice: NodeChoice) -> Problem:
+        if self._preemption.kept or Rejection.KEPT in choice.rejected:
             return _GIVING_WAY
-        message = no_node_message(decision, len(self._state.fleet.nodes), template.requirements)
-        if template.pool.spec.on_claim and Rejection.EXCLUDED in decision.rejected:
+        message = no_node_message(choice, len(self._state.fleet.nodes), template.requirements)
+        if template.pool.spec.on_claim and Rejection.EXCLUDED in choice.rejected:
             message += f"; start: OnClaim needs a node with {' or '.join(launcher.ARCHITECTURES)}"
         return Problem(PlacedReason.NO_ELIGIBLE_NODE, message)
 

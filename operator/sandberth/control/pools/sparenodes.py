@@ -12,7 +12,7 @@ from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.spare import needed_nodes
 from sandberth.kube.resources.pods import PodFacts
 
-# The newest needed node becomes spare and needed again as the load wavers. Its Pods should not leave each time.
+# The newest needed node becomes spare and needed again as the load fluctuates. Its Pods should not leave each time.
 SPARE_FOR_SECONDS = 60.0
 _BETWEEN_BATCHES_SECONDS = 10.0
 
@@ -27,20 +27,20 @@ def take_pods(
     state: State, requirements: Requirements, notes: PoolNotes, inventory: Inventory, unusable: frozenset[str]
 ) -> list[PodFacts]:
     """Remove and return a few ready Pods to replace, if the pool can afford it. It cannot use `unusable` nodes."""
-    fleet = state.fleet
-    parameters = state.flags.parameters
     now_s = state.now_s()
-    if now_s - notes.left_spare_s < _BETWEEN_BATCHES_SECONDS:
+    if now_s - notes.left_spare_nodes_s < _BETWEEN_BATCHES_SECONDS:
         return []
-    needed = needed_nodes(fleet, requirements, parameters, now_s, inventory.missing + inventory.surge)
+    new_pods = inventory.missing + inventory.surge
+    needed = needed_nodes(state.fleet, requirements, state.flags.parameters, now_s, count=new_pods)
     spare = {node.facts.name for node in needed.spare_nodes()}
     on_spare = [pod for pod in inventory.ready if pod.node_name in spare]
     notes.spare_since_s = {pod.uid: notes.spare_since_s.get(pod.uid, now_s) for pod in on_spare}
-    due = [pod for pod in on_spare if now_s - notes.spare_since_s[pod.uid] >= SPARE_FOR_SECONDS][: inventory.surge]
-    if not due or notes.backoff.problem is not None or len(inventory.ready) <= inventory.wanted / 2:
+    due = [pod for pod in on_spare if now_s - notes.spare_since_s[pod.uid] >= SPARE_FOR_SECONDS]
+    can_afford_it = notes.backoff.problem is None and len(inventory.ready) > inventory.wanted / 2
+    if not due or not can_afford_it:
         return []
     choice = choose(state.request(requirements, unusable))
     if choice.chosen is None or choice.spare or choice.preferred:
-        return []
-    notes.left_spare_s = now_s
-    return inventory.take_ready(due)
+        return []  # A replacement would get no node, a spare one, or the one that the template prefers.
+    notes.left_spare_nodes_s = now_s
+    return inventory.take_ready(due[: inventory.surge])

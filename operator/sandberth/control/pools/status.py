@@ -21,28 +21,31 @@ async def write_status(
     cached: CachedPool | None,
 ) -> float | None:
     """Write the status if it differs. Return the seconds to wait if it is too early for that."""
-    hits = cached.hits if cached else 0
-    misses = cached.misses if cached else 0
+    new_hits = cached.hits if cached else 0
+    new_misses = cached.misses if cached else 0
     old = pool.status
     generation = pool.metadata.generation
     reason, message = _summary(notes, inventory)
+    old_condition = old.conditions[0] if old.conditions else None
+    is_full = reason == PoolReason.FULL
     condition = next_condition(
-        next(iter(old.conditions), None),
+        old_condition,
         "Ready",
-        reason == PoolReason.FULL,
+        is_full,
         reason,
         utc(state.wall_s()),
         message=message[:_MAX_MESSAGE_LENGTH],
         generation=generation,
     )
+    used_pods = state.warm.used.get((pool.metadata.namespace, pool.name), ())
     new = PoolStatus(
         ready=len(inventory.ready) + len(inventory.outdated) + len(inventory.unclaimable),
         starting=len(inventory.starting),
         outdated=len(inventory.outdated),
-        used=len(state.warm.used.get((pool.metadata.namespace, pool.name), ())),
-        hits=old.hits + hits,
-        misses=old.misses + misses,
-        last_miss=cached.last_miss if cached and misses else old.last_miss,
+        used=len(used_pods),
+        hits=old.hits + new_hits,
+        misses=old.misses + new_misses,
+        last_miss=cached.last_miss if cached and new_misses else old.last_miss,
         last_slot=max(notes.last_slot, old.last_slot),
         selector=f"{names.POOL_LABEL}={pool.name},{names.WARM_LABEL}",
         observed_generation=generation,
@@ -50,27 +53,36 @@ async def write_status(
     ).to_api()
     if new == old.to_api():
         return None
-    left = notes.status_written_s + WRITE_INTERVAL_SECONDS - state.now_s()
-    if left > 0:
-        return left
+    delay_seconds = notes.status_written_s + WRITE_INTERVAL_SECONDS - state.now_s()
+    if delay_seconds > 0:
+        return delay_seconds
     notes.status_written_s = state.now_s()
     state.stores.observe_pool(await state.api.patch_pool_status(pool, new))
     if cached is not None:
-        cached.hits -= hits
-        cached.misses -= misses
+        # Subtract instead of resetting, because more Sandboxes may have started during the write.
+        cached.hits -= new_hits
+        cached.misses -= new_misses
     return None
 
 
 def _summary(notes: PoolNotes, inventory: Inventory) -> Problem:
-    if notes.backoff.problem is not None and notes.backoff.problem.reason == PoolReason.INVALID_TEMPLATE:
-        return notes.backoff.problem
+    problem = notes.backoff.problem
+    if problem is not None and problem.reason == PoolReason.INVALID_TEMPLATE:
+        return problem
     if len(inventory.ready) >= inventory.wanted:
         return Problem(PoolReason.FULL, "")
-    problems = (f"Pod {pod.name}: {problem}" for pod in inventory.starting if (problem := problem_of(pod)))
-    if failure := next(problems, notes.backoff.pod_failure):
+    failure = _first_start_problem(inventory) or notes.backoff.pod_failure
+    if failure:
         return Problem(PoolReason.PODS_FAILING, failure)
-    if notes.backoff.problem is not None:
-        return notes.backoff.problem
+    if problem is not None:
+        return problem
     if inventory.outdated:
         return Problem(PoolReason.REPLACING, "Pods of an earlier template, or older than maxAge, are being replaced")
     return Problem(PoolReason.FILLING, "")
+
+
+def _first_start_problem(inventory: Inventory) -> str:
+    for pod in inventory.starting:
+        if problem := problem_of(pod):
+            return f"Pod {pod.name}: {problem}"
+    return ""

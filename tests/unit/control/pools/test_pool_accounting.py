@@ -24,9 +24,8 @@ EXACT = Parameters(mode=AccountingMode.RECONCILED)
 
 def fleet_with(**warm):
     """Return a fleet whose nodes fit eight Pods of 1 GiB each and hold the given numbers of warm Pods."""
-    fleet = a_fleet(
-        *(a_node(name, labels={"name": name}, allocatable=an_allocatable(64_000, 8 * GIB)) for name in warm)
-    )
+    nodes = [a_node(name, labels={"name": name}, allocatable=an_allocatable(64_000, 8 * GIB)) for name in warm]
+    fleet = a_fleet(*nodes)
     for name, count in warm.items():
         for slot in range(count):
             fleet.ledger.pod_observed(a_pod(f"{name}.{slot}", pod_uid=f"{name}-{slot}", node_name=name))
@@ -53,9 +52,9 @@ def test_warm_pods_do_not_count_as_node_load_when_a_new_pod_is_placed():
     fleet = fleet_with(a=6, b=0)
     hold(fleet, "b", pod_uid="busy", nominal=a_size())
 
-    assert (
-        choose(fleet, some_requirements(), parameters=EXACT, rng=Random(1), now_s=NOW_S).chosen.node.facts.name == "a"
-    )
+    choice = choose(fleet, some_requirements(), parameters=EXACT, rng=Random(1), now_s=NOW_S)
+
+    assert choice.chosen.node.facts.name == "a"
 
 
 def test_burst_of_warm_pod_claims_balances_node_load_without_waiting_for_a_report():
@@ -90,7 +89,8 @@ def test_preemption_deletes_only_as_many_warm_pods_as_the_new_sandbox_needs(dema
 
     plan.add(demand)
 
-    assert Counter(uid[0] for uid in set(plan.victims)) == victims
+    victims_by_node = Counter(uid.partition("-")[0] for uid in set(plan.victims))
+    assert victims_by_node == victims
     assert [account.warm for account in fleet.ledger.accounts()] == [8, 7]
 
 
@@ -119,8 +119,9 @@ def test_preemption_deletes_only_as_many_warm_pods_as_needed_to_fit_the_resource
     container = {"resources": {"requests": {"cpu": "250m"}, "limits": {"cpu": "1"}}}
     pod = convert_pod({"metadata": {"ownerReferences": [owner]}, "spec": {"containers": [container]}})
     text = "exceeded quota: q, requested: {0}={1}, used: {0}={2}, limited: {0}={3}"
+    messages = [text.format(*each) for each in rejections]
 
-    assert len(quota_victims([text.format(*each) for each in rejections], [pod] * 4)) == count
+    assert len(quota_victims(messages, [pod] * 4)) == count
 
 
 def test_preemption_chooses_the_least_loaded_node():

@@ -81,7 +81,7 @@ async def test_warm_pod_is_preempted_for_a_sandbox_over_quota_even_if_the_operat
     await preemption._run_round()
 
     assert harness.deleted == [pod.name]
-    assert preemption.needs_quota("team")
+    assert preemption.must_wait(harness.state.stores.pools.get(POOL_UID))
 
 
 async def test_second_warm_pod_is_preempted_only_if_the_same_quota_error_persists_for_five_seconds(harness, preemption):

@@ -20,15 +20,22 @@ async def settle(harness, seconds):
         await harness.reconcile_pool(1)
         for name in gone:
             harness.remove_pod(name)
-        for pod in [pod for pod in harness.state.stores.pods if not pod.ready]:
+        starting = [pod for pod in harness.state.stores.pods if not pod.ready]
+        for pod in starting:
             harness.set_pod_status(pod.name, phase="Running", conditions=[{"type": "Ready", "status": "True"}])
+        sequence = int(harness.now_s - NOW_S) + 1
         for uid in harness.state.fleet.nodes:
-            harness.state.fleet.accept_report(a_report(uid, int(harness.now_s - NOW_S) + 1), harness.now_s)
+            harness.state.fleet.accept_report(a_report(uid, sequence), harness.now_s)
     return Counter(pod.node_name for pod in harness.state.stores.pods)
 
 
+def with_memory_limit(limit):
+    return TEMPLATE | {"resources": TEMPLATE["resources"] | {"memoryLimit": limit}}
+
+
 async def full_pool(size, flags, template=None):
-    harness = PoolHarness(a_fleet(*(a_node(name, allocatable=an_allocatable(4_000)) for name in "abc")))
+    nodes = [a_node(name, allocatable=an_allocatable(4_000)) for name in "abc"]
+    harness = PoolHarness(a_fleet(*nodes))
     harness.state.flags = flags
     harness.apply_pool(template, ready=size)
     assert (await settle(harness, 15)).total() == size
@@ -52,7 +59,8 @@ async def test_idle_pods_leave_spare_nodes_after_a_minute_and_each_is_replaced_o
     nodes = await settle(harness, 120)
 
     assert nodes.total() == size
-    assert set(nodes) == set("abc"[: size // 12 + 1])
+    needed_count = size // 12 + 1
+    assert set(nodes) == set("abc"[:needed_count])
     assert set(harness.deleted) <= on_spare
 
 
@@ -74,7 +82,7 @@ async def test_idle_pods_stay_on_their_preferred_node_although_it_is_spare():
 
 @pytest.mark.parametrize(("full", "left"), [("a", 0), ("abc", 4)])
 async def test_pods_leave_a_node_at_its_ceiling_within_a_minute_if_another_has_room(full, left):
-    harness = await full_pool(12, OFF, TEMPLATE | {"resources": TEMPLATE["resources"] | {"memoryLimit": "32Gi"}})
+    harness = await full_pool(12, OFF, with_memory_limit("32Gi"))
     for name in full:
         harness.state.fleet.accept_report(a_report(f"uid-of-{name}", 1000, used=a_size(0, 30 * GIB)), harness.now_s)
 
@@ -84,7 +92,7 @@ async def test_pods_leave_a_node_at_its_ceiling_within_a_minute_if_another_has_r
 
 
 async def test_pool_whose_pods_nobody_can_claim_asks_for_a_node_and_keeps_them_meanwhile():
-    harness = await full_pool(3, OFF, TEMPLATE | {"resources": TEMPLATE["resources"] | {"memoryLimit": "64Gi"}})
+    harness = await full_pool(3, OFF, with_memory_limit("64Gi"))
     harness.state.settings = replace(harness.state.settings, scheduler_after_seconds=1.0)
     for uid in harness.state.fleet.nodes:
         harness.state.fleet.accept_report(a_report(uid, 1000, used=a_size(0, 30 * GIB)), harness.now_s)

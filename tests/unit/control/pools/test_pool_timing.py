@@ -94,12 +94,12 @@ def test_pool_backs_off_from_creating_pods_after_five_nodes_reject_them_in_quick
 
 async def test_max_age_of_a_slowly_starting_warm_pod_counts_from_when_it_became_ready():
     harness = Harness()
-    memory = PoolNotes()
+    notes = PoolNotes()
     name = add_warm_pod(harness)
 
     def counts_after(seconds):
         harness.now_s += seconds
-        inventory = take_inventory(harness.state, POOL, memory, DIGEST, REQUIREMENTS)
+        inventory = take_inventory(harness.state, POOL, notes, DIGEST, REQUIREMENTS)
         return {"starting": len(inventory.starting), "ready": len(inventory.ready), "outdated": len(inventory.outdated)}
 
     assert counts_after(0)["starting"] == 1
