@@ -1,7 +1,7 @@
 """Watches namespaces and Sandberth's two NetworkPolicies, and reconciles the policies of one namespace at a time.
 
 A namespace gets policies when its first closed Pod is about to start, and keeps them until it is deleted. Each policy
-has its own watch by name, so the operator needs no permission and no memory for other policies.
+has its own watch by name, so the operator needs neither permission nor memory for other policies.
 
 The cluster's address families are those of its Pods, so no running Sandbox can lose one that it has. Only the leader
 collects them, which makes the result independent of what a replica saw while it was on standby.
@@ -51,18 +51,19 @@ class NetworkController:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._networks = networks = state.networks
+        networks = state.networks
+        self._networks = networks
         self._is_active = False
         self._failures: dict[str, int] = {}
-        self._forbidden = ""  # The API server's message if it forbade the first list of namespaces or NetworkPolicies.
+        self._forbidden_message = ""  # Set if the API server forbade the first list of namespaces or NetworkPolicies.
         self.queue: WorkQueue[str] = WorkQueue(self.reconcile, lambda namespace: ("", namespace))
-        informer: Callable[..., Informer[Any]] = partial(Informer, state.api.client, idle_seconds=IDLE_SECONDS)
+        new_informer: Callable[..., Informer[Any]] = partial(Informer, state.api.client, idle_seconds=IDLE_SECONDS)
         self._informers: list[Informer[Any]] = [
-            informer(path_of("", "v1", "namespaces"), networks.namespaces, decode_namespace)
+            new_informer(path_of("", "v1", "namespaces"), networks.namespaces, decode_namespace)
         ]
         for name, store in networks.policies.items():
             by_name = {"fieldSelector": f"metadata.name={name}"}
-            self._informers.append(informer(network_policy_path(), store, decode_policy, params=by_name))
+            self._informers.append(new_informer(network_policy_path(), store, decode_policy, params=by_name))
             store.subscribe(self._handle_policy)
         networks.read_problem = self._read_problem
         networks.request_policies = self._enqueue
@@ -90,7 +91,7 @@ class NetworkController:
         """List what has never been listed. Raises the errors of `Informer.read`, except for a missing permission."""
         for informer in self._informers:
             await self._read_first(informer)
-        if self._forbidden:
+        if self._forbidden_message:
             LOG.warning("Closed Sandboxes wait, and minimums of namespaces may be unknown: %s", self._read_problem())
 
     async def watch(self) -> None:
@@ -112,17 +113,21 @@ class NetworkController:
         await informer.run()
 
     async def _read_first(self, informer: Informer[Any]) -> None:
+        if informer.is_synced:
+            return
         try:
-            if not informer.is_synced:
-                await informer.read()
+            await informer.read()
         except ApiError as error:
             if error.status != HTTPStatus.FORBIDDEN:
                 raise
-            self._forbidden = error.message
+            self._forbidden_message = error.message
+
+    def _is_synced(self) -> bool:
+        return all(informer.is_synced for informer in self._informers)
 
     def _read_problem(self) -> str:
-        if not all(informer.is_synced for informer in self._informers):
-            return f"{_APPLY_RBAC}; {self._forbidden}"
+        if not self._is_synced():
+            return f"{_APPLY_RBAC}; {self._forbidden_message}"
         return next((informer.obstacle for informer in self._informers if informer.obstacle), "")
 
     # --- events that queue a namespace ---
@@ -142,14 +147,20 @@ class NetworkController:
                 self._enqueue(policy.namespace)
 
     def _handle_policy(self, old: PolicyFacts | None, new: PolicyFacts | None) -> None:
+        policy = new or old
+        if policy is None:
+            return
         # If a write in this namespace has failed, leave the retry to the backoff, because that write may have caused
         # this event. Skip the backoff if the NetworkPolicy was deleted, because network-isolated Pods may now be
         # unprotected.
-        if (policy := new or old) and (new is None or policy.namespace not in self._failures):
+        if new is None or policy.namespace not in self._failures:
             self._enqueue(policy.namespace)
 
     def _handle_namespace(self, _: NamespaceFacts | None, new: NamespaceFacts | None) -> None:
-        if new is not None and any(store.by_name(new.name, name) for name, store in self._networks.policies.items()):
+        if new is None:
+            return
+        has_policy = any(store.by_name(new.name, name) for name, store in self._networks.policies.items())
+        if has_policy:
             self._enqueue(new.name)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
@@ -167,12 +178,14 @@ class NetworkController:
         try:
             await self._reconcile(namespace)
         except SandberthError as error:
-            failures = self._failures[namespace] = self._failures.get(namespace, 0) + 1
+            failures = self._failures.get(namespace, 0) + 1
+            self._failures[namespace] = failures
             pause = pause_seconds(failures, self._state.rng, first=0.2, longest=_MAX_PAUSE_SECONDS)
             self.queue.add_after(namespace, pause)
             level = logging.WARNING if failures == 1 else logging.DEBUG
             LOG.log(level, "The NetworkPolicies of namespace %s cannot be written: %s; retrying.", namespace, error)
-            fix = f"{_APPLY_RBAC}; " if f'resource "{names.NETWORK_POLICIES}"' in str(error) else ""
+            lacks_permission = f'resource "{names.NETWORK_POLICIES}"' in str(error)
+            fix = f"{_APPLY_RBAC}; " if lacks_permission else ""
             self._networks.record_write(namespace, f"the operator cannot write its NetworkPolicies: {fix}{error}")
         else:
             self._failures.pop(namespace, None)
@@ -180,10 +193,10 @@ class NetworkController:
 
     async def _reconcile(self, name: str) -> None:
         networks = self._networks
-        namespace = self._networks.namespaces.by_name("", name)
+        namespace = networks.namespaces.by_name("", name)
         # A terminating namespace needs no repair: it rejects new objects, and loses its Pods before its
         # NetworkPolicies.
-        if namespace is None or namespace.is_terminating or not all(each.is_synced for each in self._informers):
+        if namespace is None or namespace.is_terminating or not self._is_synced():
             return
         try:
             await self._ensure(name, names.ISOLATED_POLICY)
@@ -202,9 +215,8 @@ class NetworkController:
         if self._networks.is_intact(cached):
             return
         policy = build_policy(namespace, name, self._networks.specs[name])
-        stored = decode_policy(
-            msgspec.json.encode(await self._state.api.write_network_policy(policy, is_new=cached is None))
-        )
+        response = await self._state.api.write_network_policy(policy, is_new=cached is None)
+        stored = decode_policy(msgspec.json.encode(response))
         store.observe(stored, in_stream=False)
         if not self._networks.is_intact(stored):
             raise PolicyChanged(f"a mutating admission webhook changes the spec of {name}; exempt that policy from it")

@@ -19,11 +19,11 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import capacity_path, node_path
 from sandberth.kube.api.retries import failure_of, pause_after
 from sandberth.kube.names import FreshReason, NodeCapacityCondition, SchedulableReason
-from sandberth.kube.resources.nodecapacity import Amounts, FailingStarts, NodeCapacityView
-from sandberth.kube.resources.objects import next_condition
+from sandberth.kube.resources.nodecapacity import Amounts, FailingStarts, NodeCapacity, NodeCapacityView
+from sandberth.kube.resources.objects import Condition, next_condition
 
 LOG = logging.getLogger(__name__)
-_SCHEDULABLE = {
+_REASON_BY_REJECTION = {
     Rejection.NODE_NOT_READY: SchedulableReason.NODE_NOT_READY,
     Rejection.CORDONED: SchedulableReason.CORDONED,
     Rejection.DISABLED: SchedulableReason.DISABLED,
@@ -59,8 +59,8 @@ class Capacities:
         except SandberthError as error:
             LOG.info("NodeCapacity %s: %s; retrying.", name, error)
             self._state.metrics.retries.labels("nodecapacity", failure_of(error)).inc()
-            count = self._errors[name] = self._errors.get(name, 0) + 1
-            self.queue.add_after(name, pause_after(error, count, self._state.rng))
+            self._errors[name] = self._errors.get(name, 0) + 1
+            self.queue.add_after(name, pause_after(error, self._errors[name], self._state.rng))
         else:
             self._errors.pop(name, None)
 
@@ -93,39 +93,49 @@ class Capacities:
 
         Raises ApiError or Unreachable. After a conflict it caches the latest version for the next call.
         """
-        capacity = self._state.stores.capacities.by_name("", node.facts.name)
+        state = self._state
+        name = node.facts.name
+        capacity = state.stores.capacities.by_name("", name)
         if capacity is None or capacity.owner_node_uid != node.facts.uid:
             return False
-        status = capacity.status
-        now_s = self._state.now_s()
-        reasons: dict[NodeCapacityCondition, tuple[bool, str]] = {
-            NodeCapacityCondition.FRESH: fresh_reason(node.account, now_s),
-            NodeCapacityCondition.SCHEDULABLE: schedulable_reason(
-                node, self._state.flags.best_of_k_max_overcommit, now_s
-            ),
-        }
-        view = view_of(node, self._state.flags.mode, now_s)
-        messages: dict[str, str] = {SchedulableReason.STARTS_FAILING: failing_message(node.health)}
-        conditions = tuple(
-            next_condition(status.condition(kind), kind, value, reason, now, message=messages.get(reason, ""))
-            for kind, (value, reason) in reasons.items()
-        )
-        if status.view == view and status.conditions == conditions:
+        now_s = state.now_s()
+        conditions = self._next_conditions(capacity, node, now, now_s)
+        view = view_of(node, state.flags.mode, now_s)
+        if capacity.status.view == view and capacity.status.conditions == conditions:
             return False
         patch: dict[str, Any] = {
             "status": {
+                # A merge patch removes a field only if it is null, so that is the default.
                 "view": {"failingStarts": None} | view.to_api(),
                 "conditions": [condition.to_api() for condition in conditions],
             }
         }
         try:
-            answer = await self._state.api.patch_capacity_status(node.facts.name, patch, int(capacity.resource_version))
+            patched = await state.api.patch_capacity_status(name, patch, int(capacity.resource_version))
         except ApiError as error:
-            if error.conflict and (current := await self._state.api.get(capacity_path(node.facts.name))):
-                self._state.stores.observe_capacity(current)
+            if error.conflict:
+                latest = await state.api.get(capacity_path(name))
+                if latest:
+                    state.stores.observe_capacity(latest)
             raise
-        self._state.stores.observe_capacity(answer)
+        state.stores.observe_capacity(patched)
         return True
+
+    def _next_conditions(
+        self, capacity: NodeCapacity, node: Node, now: datetime, now_s: float
+    ) -> tuple[Condition, Condition]:
+        """Return the conditions Fresh and Schedulable."""
+        is_fresh, freshness = fresh_reason(node.account, now_s)
+        old_fresh = capacity.status.condition(NodeCapacityCondition.FRESH)
+        fresh = next_condition(old_fresh, NodeCapacityCondition.FRESH, is_fresh, freshness, now)
+
+        is_schedulable, reason = schedulable_reason(node, self._state.flags.best_of_k_max_overcommit, now_s)
+        message = failing_message(node.health) if reason is SchedulableReason.STARTS_FAILING else ""
+        old_schedulable = capacity.status.condition(NodeCapacityCondition.SCHEDULABLE)
+        schedulable = next_condition(
+            old_schedulable, NodeCapacityCondition.SCHEDULABLE, is_schedulable, reason, now, message=message
+        )
+        return fresh, schedulable
 
 
 def view_of(node: Node, mode: AccountingMode, now_s: float) -> NodeCapacityView:
@@ -163,7 +173,7 @@ def fresh_reason(account: Account, now_s: float) -> tuple[bool, FreshReason]:
 def schedulable_reason(node: Node, overcommit_percent: int, now_s: float) -> tuple[bool, SchedulableReason]:
     """Return whether the node takes Sandboxes without tolerations; a node without a fresh report still does."""
     if node.unschedulable_reason is not None:
-        return False, _SCHEDULABLE[node.unschedulable_reason]
+        return False, _REASON_BY_REJECTION[node.unschedulable_reason]
     if node.health.is_failing:
         return False, SchedulableReason.STARTS_FAILING
     if any(taint.effect != "PreferNoSchedule" for taint in node.facts.taints):
@@ -173,17 +183,21 @@ def schedulable_reason(node: Node, overcommit_percent: int, now_s: float) -> tup
     freshness = node.account.freshness(now_s)
     if freshness is Freshness.NO_REPORT:
         return True, SchedulableReason.NO_REPORT
-    return True, SchedulableReason.STALE if freshness is Freshness.STALE else SchedulableReason.SCHEDULABLE
+    reason = SchedulableReason.STALE if freshness is Freshness.STALE else SchedulableReason.SCHEDULABLE
+    return True, reason
 
 
 def _is_full(node: Node, overcommit_percent: int) -> bool:
     account = node.account
+    if account.warm:
+        return False  # Warm Pods can be claimed or preempted.
     allocatable = node.facts.allocatable
-    limit = node.settings.max_sandboxes
-    return not account.warm and (  # A node with warm Pods is not full: they can be claimed or preempted.
-        len(account.allocations) >= allocatable.pods
-        or account.requested.cpu >= allocatable.cpu_millicores
+    max_sandboxes = node.settings.max_sandboxes
+    lacks_pod_slots = len(account.allocations) >= allocatable.pods
+    lacks_cpu = (
+        account.requested.cpu >= allocatable.cpu_millicores
         or account.held_cpu * 100 >= overcommit_percent * allocatable.cpu_millicores
-        or max(account.held_memory, account.requested.memory) >= allocatable.memory_bytes
-        or (limit is not None and account.sandboxes >= limit)
     )
+    lacks_memory = max(account.held_memory, account.requested.memory) >= allocatable.memory_bytes
+    has_max_sandboxes = max_sandboxes is not None and account.sandboxes >= max_sandboxes
+    return lacks_pod_slots or lacks_cpu or lacks_memory or has_max_sandboxes

@@ -97,13 +97,20 @@ class NodeController:
 
     def _check_owner(self, old: NodeCapacity | None, new: NodeCapacity | None) -> None:
         capacity = new or old
-        node = capacity and self._state.fleet.by_name(capacity.name)
-        if node and (new is None or new.owner_node_uid != node.facts.uid):
+        if capacity is None:
+            return
+        node = self._state.fleet.by_name(capacity.name)
+        if node is None:
+            return
+        if new is None or new.owner_node_uid != node.facts.uid:
             self._enqueue(node.facts.name)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         pod = new or old
-        if self._is_active and pod is not None and (node := self._state.fleet.by_name(pod.node_name)):
+        if not self._is_active or pod is None:
+            return
+        node = self._state.fleet.by_name(pod.node_name)
+        if node is not None:
             self._views.mark_load_changed(node.facts.uid, pod_added_or_removed=old is None or new is None)
 
     def _enqueue(self, name: str) -> None:

@@ -34,6 +34,11 @@ class NodeMetric:
     value: Callable[[NodeSample], float | None]
 
 
+def _schedulable(sample: NodeSample) -> float:
+    is_schedulable, _ = schedulable_reason(sample.node, sample.overcommit_percent, sample.now_s)
+    return 1.0 if is_schedulable else 0.0
+
+
 def _used_cpu(sample: NodeSample) -> float | None:
     used = sample.account.last_report.used_cpu
     return None if used is None else used / 1000
@@ -58,7 +63,7 @@ NODE_METRICS: Final = (
     NodeMetric(
         "sandberth_node_schedulable",
         "1 if the node accepts Sandboxes without tolerations, else 0; the condition Schedulable says why.",
-        lambda sample: float(schedulable_reason(sample.node, sample.overcommit_percent, sample.now_s)[0]),
+        _schedulable,
     ),
     NodeMetric(
         "sandberth_node_report_age_seconds",
@@ -144,10 +149,11 @@ NODE_METRICS: Final = (
 
 
 def exposition(fleet: Fleet, now_s: float, parameters: Parameters, *, is_standby: bool = False) -> str:
-    samples = [
-        (f'{{node="{_escaped(node.facts.name)}"}}', _sample(node, now_s, parameters, is_standby=is_standby))
-        for node in fleet.nodes.values()
-    ]
+    samples = []
+    for node in fleet.nodes.values():
+        labels = f'{{node="{_escaped(node.facts.name)}"}}'
+        sample = _sample(node, now_s, parameters, is_standby=is_standby)
+        samples.append((labels, sample))
     return "".join(line for metric in NODE_METRICS for line in _lines(metric, samples))
 
 

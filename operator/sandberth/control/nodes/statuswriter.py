@@ -20,12 +20,12 @@ from sandberth.kube.resources.objects import utc
 LOG = logging.getLogger(__name__)
 TICK_SECONDS = 0.25
 _TICKS_PER_ROUND = 40
-_WRITES_AT_ONCE = 8
-_LOAD_WRITES_PER_TICK = 4
+_MAX_CONCURRENT_WRITES = 8
+_MAX_LOAD_WRITES_PER_TICK = 4
 # A burst is more than _BURST_PODS Pod additions or removals within _BURST_SECONDS.
 _BURST_PODS = 20
 _BURST_SECONDS = 3.0
-_BACKLOG = 16  # Node status writes pause while this many new Sandboxes are waiting for their first status.
+_PAUSE_AT_BACKLOG = 16  # The round pauses while this many new Sandboxes are waiting for their first status.
 _MAX_PAUSE_SECONDS = 30.0
 
 
@@ -38,9 +38,10 @@ class NodeStatusWriter:
         self._backlog = backlog
         self._changed: set[str] = set()
         self._load_changed: dict[str, None] = {}  # An ordered set of the nodes whose load has changed, newest last.
-        self._pod_times = deque([-inf], maxlen=_BURST_PODS + 1)
+        # When the latest Pods were added or removed. The oldest of these times tells whether there is a burst.
+        self._pod_changes_s = deque([-inf], maxlen=_BURST_PODS + 1)
         self._no_backlog_at_s = state.now_s()
-        self._position = 0
+        self._tick_in_round = 0
 
     def mark_changed(self, uid: str) -> None:
         self._changed.add(uid)
@@ -50,7 +51,7 @@ class NodeStatusWriter:
         self._load_changed.pop(uid, None)
         self._load_changed[uid] = None
         if pod_added_or_removed:
-            self._pod_times.append(self._state.now_s())
+            self._pod_changes_s.append(self._state.now_s())
 
     def forget(self, uid: str) -> None:
         self._changed.discard(uid)
@@ -62,24 +63,29 @@ class NodeStatusWriter:
 
     async def tick(self) -> None:
         now_s = self._state.now_s()
-        due = list(dict.fromkeys([*self._changed, *self._advance_round(now_s)]))
-        for start in range(0, len(due), _WRITES_AT_ONCE):
-            await asyncio.gather(*map(self._write, due[start : start + _WRITES_AT_ONCE]))
-        if now_s - self._pod_times[0] < _BURST_SECONDS:
+        uids = list(self._changed) + self._advance_round(now_s)
+        due = list(dict.fromkeys(uids))
+        for start in range(0, len(due), _MAX_CONCURRENT_WRITES):
+            batch = due[start : start + _MAX_CONCURRENT_WRITES]
+            await asyncio.gather(*map(self._write, batch))
+        is_burst = now_s - self._pod_changes_s[0] < _BURST_SECONDS
+        if is_burst:
             return
         writes = 0
         for uid in reversed(list(self._load_changed)):
-            writes += await self._write(uid)
-            if writes == _LOAD_WRITES_PER_TICK:
+            if await self._write(uid):
+                writes += 1
+            if writes == _MAX_LOAD_WRITES_PER_TICK:
                 return
 
     def _advance_round(self, now_s: float) -> list[str]:
-        if self._backlog() < _BACKLOG:
+        """Return the UIDs of the nodes whose turn it is. A round visits every node once."""
+        if self._backlog() < _PAUSE_AT_BACKLOG:
             self._no_backlog_at_s = now_s
         elif now_s - self._no_backlog_at_s < _MAX_PAUSE_SECONDS:
             return []
-        self._position = (self._position + 1) % _TICKS_PER_ROUND
-        return list(self._state.fleet.nodes)[self._position :: _TICKS_PER_ROUND]
+        self._tick_in_round = (self._tick_in_round + 1) % _TICKS_PER_ROUND
+        return list(self._state.fleet.nodes)[self._tick_in_round :: _TICKS_PER_ROUND]
 
     async def _write(self, uid: str) -> bool:
         """Write one node's status if it has changed, and return whether a request was sent."""

@@ -20,10 +20,10 @@ from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
-_FAILED = "FailedCreatePodSandBox"
+_SETUP_FAILED = "FailedCreatePodSandBox"
 _ABOUT_NETWORK = re.compile("network|address", re.IGNORECASE)  # Otherwise the container runtime has failed.
 _FIRST_CHECK_SECONDS = 3.0
-_MAX_CHECK_SECONDS = 300.0
+_MAX_CHECK_INTERVAL_SECONDS = 300.0
 _ROUND_SECONDS = 1.0
 _PAUSE_FACTOR = 9  # The pause after a round of lists, as a multiple of its duration.
 
@@ -31,7 +31,7 @@ _PAUSE_FACTOR = 9  # The pause after a round of lists, as a multiple of its dura
 class _Wait(NamedTuple):
     since_s: float
     check_at_s: float
-    is_counted: bool = False  # Against the node.
+    is_counted: bool = False  # Whether the Pod's failure has been counted against its node.
 
 
 class StuckPods:
@@ -47,17 +47,23 @@ class StuckPods:
         while True:
             began_s = self._state.now_s()
             await self.check()
-            await asyncio.sleep(max(_ROUND_SECONDS, _PAUSE_FACTOR * (self._state.now_s() - began_s)))
+            duration_seconds = self._state.now_s() - began_s
+            await asyncio.sleep(max(_ROUND_SECONDS, _PAUSE_FACTOR * duration_seconds))
 
     async def check(self) -> None:
         """List the Events of each namespace that has a Pod whose check is due."""
         now_s = self._state.now_s()
-        by_namespace = dict[str, list[PodFacts]]()
+        by_namespace: dict[str, list[PodFacts]] = {}
         for uid, wait in self._waits.items():
-            if wait.check_at_s <= now_s and (pod := self._state.stores.pods.get(uid)) is not None:
-                by_namespace.setdefault(pod.namespace, []).append(pod)
-                pause = min((now_s - wait.since_s) / 3, _MAX_CHECK_SECONDS)
-                self._waits[uid] = wait._replace(check_at_s=now_s + pause)
+            if wait.check_at_s > now_s:
+                continue
+            pod = self._state.stores.pods.get(uid)
+            if pod is None:
+                continue
+            by_namespace.setdefault(pod.namespace, []).append(pod)
+            waited_seconds = now_s - wait.since_s
+            pause = min(waited_seconds / 3, _MAX_CHECK_INTERVAL_SECONDS)
+            self._waits[uid] = wait._replace(check_at_s=now_s + pause)
         for namespace, pods in by_namespace.items():
             try:
                 await self._check_namespace(namespace, pods)
@@ -68,50 +74,58 @@ class StuckPods:
                 self._has_warned = True
 
     async def _check_namespace(self, namespace: str, pods: list[PodFacts]) -> None:
-        failures = await self._state.api.list_pod_events(namespace, _FAILED)
+        failures = await self._state.api.list_pod_events(namespace, _SETUP_FAILED)
         failed = [pod for pod in pods if pod.uid in failures]
+        if not failed:
+            return
         # A kubelet pulls only for a Pod that it has set up, so then a retry has succeeded.
-        pulling = await self._state.api.list_pod_events(namespace, "Pulling") if failed else {}
-        # A Pod often moves before the kubelet's retry. A broken plugin then fails again, when it is torn down.
-        is_deleting = any(pod.deleting for pod in failed)
-        teardowns = await self._state.api.list_pod_events(namespace, "FailedKillPod") if is_deleting else {}
+        pulling = await self._state.api.list_pod_events(namespace, "Pulling")
+        # A Pod is often replaced before the kubelet's retry. A broken plugin then fails again, when it is torn down.
+        failed_teardowns = {}
+        if any(pod.deleting for pod in failed):
+            failed_teardowns = await self._state.api.list_pod_events(namespace, "FailedKillPod")
         for pod in failed:
             if pod.uid not in pulling:
                 message, times = failures[pod.uid]
-                self._record(pod, f"{_FAILED}: {message}", times + (pod.uid in teardowns))
+                if pod.uid in failed_teardowns:
+                    times += 1
+                self._record_failure(pod, f"{_SETUP_FAILED}: {message}", times)
             elif pod.start_failure:
                 self._state.stores.pods.revise(replace(pod, start_failure=""))
 
-    def _record(self, pod: PodFacts, cause: str, times: int) -> None:
+    def _record_failure(self, pod: PodFacts, cause: str, times: int) -> None:
+        """Add the cause to the cached Pod, and count the failure against its node, once."""
         state = self._state
         if not pod.start_failure:
             state.stores.pods.revise(replace(pod, start_failure=cause))
-        node = state.fleet.by_name(pod.node_name)
         wait = self._waits.get(pod.uid)
-        if (
-            node is None
-            or wait is None
-            or wait.is_counted
-            or not pod.start_hash
-            or pod.node_uid not in {"", node.facts.uid}
-        ):
+        if wait is None or wait.is_counted or not pod.start_hash:
+            return
+        node = state.fleet.by_name(pod.node_name)
+        if node is None or pod.node_uid not in {"", node.facts.uid}:
             return
         starts = state.fleet.starts
         start = start_of(pod)
-        if not _ABOUT_NETWORK.search(cause):
+        if _ABOUT_NETWORK.search(cause):
+            is_counted = starts.count_missing_address(node.health, start, cause, state.now_s(), times=times)
+        else:
             starts.count_failure(node.health, start, cause, state.now_s())
-        elif not starts.count_missing_address(node.health, start, cause, state.now_s(), times=times):
-            return
-        self._waits[pod.uid] = wait._replace(is_counted=True)
+            is_counted = True
+        if is_counted:
+            self._waits[pod.uid] = wait._replace(is_counted=True)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if new is not None and new.lacks_network:
-            # A new version of the Pod lacks the failure, so it is looked up again soon.
-            is_changed = old is not None and (
-                old.deleting != new.deleting or (old.start_failure and not new.start_failure)
-            )
-            if new.uid not in self._waits or is_changed:
+            if new.uid not in self._waits or _needs_new_check(old, new):
                 now_s = self._state.now_s()
                 self._waits[new.uid] = _Wait(now_s, now_s + _FIRST_CHECK_SECONDS)
         elif old is not None:
             self._waits.pop(old.uid, None)
+
+
+def _needs_new_check(old: PodFacts | None, new: PodFacts) -> bool:
+    if old is None:
+        return False
+    # A new version from the API server lacks the failure, which only the cached Pod had.
+    has_lost_failure = bool(old.start_failure) and not new.start_failure
+    return has_lost_failure or old.deleting != new.deleting

@@ -32,7 +32,7 @@ class CapacityApi:
     ("node_uid", "expected"),
     [
         pytest.param("ours", ["delete of-another-node", "create"], id="the Node is the one that we know"),
-        pytest.param("another", [], id="the Node is another by now"),
+        pytest.param("another", [], id="the Node has been recreated"),
         pytest.param(None, [], id="the Node is gone"),
     ],
 )

@@ -91,14 +91,16 @@ async def test_rejected_node_report_counts_once_in_the_metrics_however_often_its
     first = a_report(nodeUID=uid)
     corrected = a_report(nodeUID=uid, sequence=3)
     wrong = corrected | fault
+    reports = [first, wrong | {"sequence": 2}, wrong, wrong, wrong, corrected]
 
-    for version, report in enumerate([first, wrong | {"sequence": 2}, wrong, wrong, wrong, corrected], 1):
+    for version, report in enumerate(reports, start=1):
         body = a_capacity(version, status={"report": report})
         body["metadata"]["ownerReferences"] = [{"apiVersion": "v1", "kind": "Node", "name": "node-a", "uid": uid}]
         state.stores.observe_capacity(body)
 
     (family,) = state.metrics.reports.collect()
-    counts = {s.labels["outcome"]: s.value for s in family.samples if s.name.endswith("_total") and s.value}
+    totals = [sample for sample in family.samples if sample.name.endswith("_total")]
+    counts = {sample.labels["outcome"]: sample.value for sample in totals if sample.value}
     assert counts == {"taken": 2, outcome: 2}
 
 
