@@ -29,7 +29,7 @@ async def test_sandbox_is_queued_for_a_reconcile_if_its_pod_loses_the_owner_refe
 async def test_change_of_node_readiness_queues_only_the_sandboxes_on_that_node(harness, name, queued):
     node = harness.state.fleet.by_name(name)
 
-    harness.reconciler.handle_node_change(NodeChange(node, is_new=False, readiness_changed=True))
+    harness.reconciler._triggers.handle_node_change(NodeChange(node, is_new=False, readiness_changed=True))
 
     assert len(harness.reconciler.queue) == queued
 
