@@ -9,7 +9,7 @@ from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.resources.pods import PodFacts
 
-_STREAM_IS_LATE_SECONDS = 10.0
+_RECHECK_SECONDS = 10.0  # In case the watch event for a changed Pod is late.
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class Remover:
         if only_if_unchanged:
             return await self._delete_as_seen(work.uid, pod)
         await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid)
-        self._note_sent(work.notes, pod)
+        self._note_deleted(work.notes, pod)
         return DONE
 
     async def remove_unstarted(self, work: Work, pod: PodFacts) -> Result:
@@ -38,10 +38,11 @@ class Remover:
         A node that cannot set up a Pod often cannot tear it down either, and the next Pod needs the name. So the object
         is removed at once if the Events show, seconds after the delete, that the node still has not set it up.
         """
-        node = self._state.fleet.by_name(pod.node_name)
         if not pod.deleting:
             return await self.remove(work, pod, only_if_unchanged=True)
-        if pod.lacks_network and pod.start_failure and node is not None and node.facts.ready:
+        node = self._state.fleet.by_name(pod.node_name)
+        is_node_ready = node is not None and node.facts.ready
+        if pod.lacks_network and pod.start_failure and is_node_ready:
             await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version, at_once=True)
         return DONE
 
@@ -57,11 +58,11 @@ class Remover:
         In a mass delete about half of the Pods have changed, because the garbage collector deletes them too.
         """
         if not await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version):
-            return Result(_STREAM_IS_LATE_SECONDS)
-        self._note_sent(self._notes.ensure(uid), pod)
+            return Result(_RECHECK_SECONDS)
+        self._note_deleted(self._notes.ensure(uid), pod)
         return DONE
 
-    def _note_sent(self, notes: SandboxNotes, pod: PodFacts) -> None:
+    def _note_deleted(self, notes: SandboxNotes, pod: PodFacts) -> None:
         notes.deleted_pod_uid = pod.uid
         if pod.attempt_id is not None:
             self._state.ledger.delete_answered(pod.attempt_id)

@@ -14,7 +14,7 @@ from sandberth.kube.resources.pods import REJECTED, UNSEEN_EXITS, PodFacts
 MAX_FAILED_STARTS = 3
 MAX_EVICTIONS = 5
 OWN_DISK_LIMIT = re.compile("Pod ephemeral local storage usage|Container .* local ephemeral storage|Usage of EmptyDir")
-LOW_ON = "The node was low on resource: "
+LOW_ON_RESOURCE = "The node was low on resource: "
 _REJECTED_EVERYWHERE = frozenset({"AppArmor", "SysctlForbidden"})
 _LOSSES = frozenset({"Evicted", "NodeLost", "NodeShutdown", "Preempting", "Shutdown", "Terminated"})
 
@@ -24,7 +24,7 @@ class Cause(Enum):
     OWN_FAULT = auto()  # The program failed or exceeded a limit of its own, or its image does not exist.
     LOST = auto()  # The Pod was deleted, drained or preempted, or its node went down.
     NODE_RAN_SHORT = auto()  # It was evicted for the node's memory or disk, which it may have used up itself.
-    REJECTED = auto()  # The kubelet did not admit it. One that restarts checks the running Pods again.
+    REJECTED = auto()  # The kubelet did not admit it. A restarted kubelet can also reject running Pods.
     START_FAILED = auto()  # It failed while starting, which may be its own fault or the node's.
     STUCK = auto()  # The same, but the kubelet keeps trying.
     DISK_FULL = auto()  # It is stuck because its node has no space left for its image.
@@ -86,12 +86,17 @@ class Retry(NamedTuple):
     message: str
 
 
+def _next_after(ending: Ending, rule: _Rule) -> _Next:
+    if ending.is_last_try:
+        return rule.if_last_try
+    return rule.if_it_may_have_run if ending.may_have_run else rule.if_not_run
+
+
 def outcome_of(ending: Ending, recovery: str) -> Finish | Retry | None:  # noqa: PLR0911 - One for each case.
     """Return the Sandbox's final status, or why it gets another Pod, or None if it keeps waiting for this one."""
     rule = _RULES[ending.cause]
-    step = rule.if_it_may_have_run if ending.may_have_run else rule.if_not_run
     why = f": {ending.why}" if ending.why else ""
-    match rule.if_last_try if ending.is_last_try else step:
+    match _next_after(ending, rule):
         case _Next.SUCCEED:
             return Finish(Phase.SUCCEEDED, FinishedReason.COMPLETED, ending.what + why)
         case _Next.FAIL:
@@ -109,7 +114,7 @@ def outcome_of(ending: Ending, recovery: str) -> Finish | Retry | None:  # noqa:
 
 
 def may_have_run(pod: PodFacts) -> bool:
-    """Judge a Pod that has ended or is gone. Once it has had a node, only its kubelet's last word can clear it."""
+    """Judge a Pod that has ended or is gone. If it had a node, only its kubelet's final status can rule out a run."""
     is_reported_by_kubelet = pod.terminal and pod.reason != "NodeLost" and pod.disruption != "DeletionByPodGC"
     return pod.ran or (pod.bound and not is_reported_by_kubelet)
 
@@ -120,7 +125,7 @@ def cause_of(pod: PodFacts) -> Cause:  # noqa: PLR0911 - Each cause has its own 
         return Cause.START_FAILED if pod.reason in _REJECTED_EVERYWHERE and not pod.ran else Cause.REJECTED
     if pod.reason == "Evicted" and OWN_DISK_LIMIT.match(pod.message):
         return Cause.OWN_FAULT
-    if pod.message.startswith(LOW_ON) or pod.disruption_message.startswith(LOW_ON):
+    if pod.message.startswith(LOW_ON_RESOURCE) or pod.disruption_message.startswith(LOW_ON_RESOURCE):
         return Cause.NODE_RAN_SHORT
     if pod.reason == "DeadlineExceeded" and pod.phase == "Failed":
         return Cause.OWN_FAULT

@@ -52,7 +52,8 @@ class Evictions:
     async def reveal(self, work: Work, pod: PodFacts) -> PodFacts | Result:
         """Return a terminal Pod with the cause that its status hides, if any, or when to ask again."""
         if _may_hide_eviction(pod, work.sandbox.spec):
-            messages = await self._list_since(work, pod.namespace, work.notes.pod.ended.start(pod.uid, work.now_s))
+            ended_s = work.notes.pod.ended.start(pod.uid, work.now_s)
+            messages = await self._list_since(work, pod.namespace, ended_s)
             if isinstance(messages, Result):
                 return messages
             if pod.uid in messages:
@@ -64,18 +65,22 @@ class Evictions:
         return pod
 
     async def _list_since(self, work: Work, namespace: str, ended_s: float) -> Mapping[str, str] | Result:
-        """Return the evictions from a list that began after a Pod had ended, or when there may be one."""
+        """Return the evictions from a list that began after a Pod had ended, or else when to ask again."""
         listing = self._listings.get(namespace)
         if listing is None:
             oldest_s = work.now_s - _GIVE_UP_SECONDS
             self._listings = {key: each for key, each in self._listings.items() if each.next_s > oldest_s}
-            listing = self._listings[namespace] = _Listing()
+            listing = _Listing()
+            self._listings[namespace] = listing
         if listing.began_s < ended_s and listing.next_s <= work.now_s:
             await self._refresh(namespace, listing)
-        if listing.began_s >= ended_s or work.now_s - ended_s >= _GIVE_UP_SECONDS:
+        has_timed_out = work.now_s - ended_s >= _GIVE_UP_SECONDS
+        if listing.began_s >= ended_s or has_timed_out:
             return listing.messages
-        pause = _POLL_SECONDS if listing.next_s == inf else listing.next_s - self._state.now_s()
-        return Result(min(pause, ended_s + _GIVE_UP_SECONDS - work.now_s))
+        is_being_listed = listing.next_s == inf
+        pause = _POLL_SECONDS if is_being_listed else listing.next_s - self._state.now_s()
+        seconds_left = ended_s + _GIVE_UP_SECONDS - work.now_s
+        return Result(min(pause, seconds_left))
 
     async def _refresh(self, namespace: str, listing: _Listing) -> None:
         began_s = self._state.now_s()
@@ -111,5 +116,12 @@ def _may_hide_eviction(pod: PodFacts, spec: SandboxSpec) -> bool:
 
 def _limits_a_volume(spec: SandboxSpec) -> bool:
     """Return whether a template has an emptyDir with a size limit. The API server has accepted the template's Pod."""
-    volumes = spec.pod_template.spec.get("volumes") if spec.pod_template else None
-    return any(((volume or {}).get("emptyDir") or {}).get("sizeLimit") for volume in volumes or ())
+    if spec.pod_template is None:
+        return False
+    for volume in spec.pod_template.spec.get("volumes") or ():
+        if not volume:
+            continue
+        empty_dir = volume.get("emptyDir") or {}
+        if empty_dir.get("sizeLimit"):
+            return True
+    return False

@@ -1,6 +1,6 @@
-"""Remembers what was seen of each Sandbox's last Pod, and corrects a Pod by it.
+"""Remembers what was seen of each Sandbox's last Pod, and uses that to correct the Pod's current state.
 
-The Pod alone is a poor witness. It may be deleted before the status is written, a restarted kubelet forgets that it
+The Pod alone is not reliable. It may be deleted before the status is written, a restarted kubelet forgets that it
 ran, and an injected sidecar keeps it alive after the program's end. Every replica keeps this history, so it survives
 a change of leader.
 """
@@ -57,17 +57,28 @@ def with_earlier(pod: PodFacts, earlier: PodFacts | None) -> PodFacts:
     if earlier.terminal:
         return with_runs(earlier, ran=pod.ran, main_ran=pod.main_ran)
     if earlier.exits:
-        exits = {each.container: each for each in pod.exits}
-        # A kubelet may forget an exit. But a rule of another container may also have restarted them all.
-        has_restarted = pod.restarts > earlier.restarts
-        exits |= {each.container: each for each in earlier.exits if each.container in exits or not has_restarted}
-        pod = replace(pod, exits=tuple(exits.values()))
+        pod = replace(pod, exits=_merged_exits(pod, earlier))
     return with_runs(pod, ran=earlier.ran, main_ran=earlier.main_ran)
 
 
+def _merged_exits(pod: PodFacts, earlier: PodFacts) -> tuple[FinalExit, ...]:
+    """Return the first exit that was reported for each container."""
+    exits = {each.container: each for each in pod.exits}
+    has_restarted = pod.restarts > earlier.restarts
+    for first_exit in earlier.exits:
+        # The kubelet may just have forgotten an exit. But one container's restart rule can also restart all the others.
+        is_undone = has_restarted and first_exit.container not in exits
+        if not is_undone:
+            exits[first_exit.container] = first_exit
+    return tuple(exits.values())
+
+
 def with_runs(pod: PodFacts, *, ran: bool, main_ran: bool) -> PodFacts:
-    if (ran and not pod.ran) or (main_ran and not pod.main_ran):
-        return replace(pod, ran=True, main_ran=main_ran or pod.main_ran)
+    """Add the runs that are known from elsewhere, and that the Pod does not show."""
+    if main_ran and not pod.main_ran:
+        return replace(pod, ran=True, main_ran=True)
+    if ran and not pod.ran:
+        return replace(pod, ran=True)
     return pod
 
 
@@ -87,8 +98,9 @@ def with_own_end(pod: PodFacts, spec: SandboxSpec) -> PodFacts:
     if not pod.terminal:
         return replace(_with_result_of(own, pod), has_sidecar_left=True)
     sidecar_names = {each.container for each in pod.exits} - own_names
-    if pod.exit_container in sidecar_names and not pod.reason and (is_outlived or pod.deleting):
-        return _with_result_of(own, pod)  # A sidecar has failed after the program's end, or was stopped.
+    is_blamed_on_sidecar = pod.exit_container in sidecar_names and not pod.reason
+    if is_blamed_on_sidecar and (is_outlived or pod.deleting):
+        return _with_result_of(own, pod)  # The sidecar has failed after the program's end, or was stopped.
     return pod
 
 
@@ -99,8 +111,8 @@ def _container_names(spec: SandboxSpec) -> set[str]:
 
 
 def _with_result_of(exits: list[FinalExit], pod: PodFacts) -> PodFacts:
-    finished_at = max(each.how.finished_at or "" for each in exits) or None
-    pod = replace(pod, finished_at=finished_at)
+    last_finished_at = max(each.how.finished_at or "" for each in exits)
+    pod = replace(pod, finished_at=last_finished_at or None)
     failed = next((each for each in exits if each.how.exit_code != 0), None)
     if failed is None:
         return replace(pod, phase="Succeeded", exit_container="", exit_code=None, exit_reason="", exit_message="")

@@ -43,7 +43,7 @@ class Lifetime:
             return DONE
         if isinstance(outcome, Finish):
             return await self.finish(work, outcome, pod)
-        number = work.next_attempt - 1 if pod is None else work.number_of(pod)
+        number = work.last_attempt if pod is None else work.number_of(pod)
         if outcome.reason is not PlacedReason.POD_LOST:
             work.notes.excluded.last_message = outcome.message
         elif ending.cause is not Cause.WITHDRAWN:
@@ -72,13 +72,14 @@ class Lifetime:
     async def expire(self, work: Work, attempt: Attempt) -> Result:
         pod = attempt.existing_pod
         if pod is not None and (pod.terminal or attempt.stage is Stage.SUSPENDED):
-            pod = None  # Its end must not be taken for the Sandbox's.
+            pod = None  # The Pod's end must not be recorded as the Sandbox's.
         return await self.finish(work, after_shutdown_time(work.sandbox, pod), pod)
 
     async def terminate(self, work: Work, pod: PodFacts | None) -> Result:
         if pod is None:
             return DONE
-        if work.sandbox.is_orphaning and pod.unbound is None:  # An unbound Pod goes, as nobody would bind an orphan.
+        # An unbound Pod is deleted despite `--cascade=orphan`, because nobody would bind it.
+        if work.sandbox.is_orphaning and pod.unbound is None:
             return DONE
         result = await self._remover.remove(work, pod)
         if not pod.terminal and work.status.phase not in {Phase.SUCCEEDED, Phase.FAILED, Phase.TERMINATING}:
@@ -100,17 +101,26 @@ class Lifetime:
         """Delete a finished Sandbox's running Pod, update observedGeneration, and delete the Sandbox after its TTL."""
         ttl = work.sandbox.spec.lifetime.ttl_seconds_after_finished
         age = work.now_s - self._start_ttl(work)
-        if pod is None or (pod.terminal and not pod.has_sidecar_left):
-            result = DONE
-        elif pod.has_sidecar_left and age < _READ_RESULT_SECONDS:
-            result = Result(_READ_RESULT_SECONDS - age)
-        else:
-            result = await self._remover.remove(work, pod)
+        result = await self._remove_if_running(work, pod, age)
         if ttl is not None and age >= ttl:
-            return min(result, await self.delete_sandbox(work)) if await self._reader.confirm_current(work) else REQUEUE
+            if not await self._reader.confirm_current(work):
+                return REQUEUE
+            return min(result, await self.delete_sandbox(work))
         if work.status.observed_generation != work.sandbox.generation:
             await self._writer.write(work, statuses.with_generation(work.status, work.sandbox.generation))
-        return result if ttl is None else min(result, Result(ttl - age))
+        if ttl is None:
+            return result
+        return min(result, Result(ttl - age))
+
+    async def _remove_if_running(self, work: Work, pod: PodFacts | None, age_seconds: float) -> Result:
+        """Delete the Pod of a finished Sandbox if any of its containers still runs."""
+        if pod is None:
+            return DONE
+        if pod.terminal and not pod.has_sidecar_left:
+            return DONE
+        if pod.has_sidecar_left and age_seconds < _READ_RESULT_SECONDS:
+            return Result(_READ_RESULT_SECONDS - age_seconds)
+        return await self._remover.remove(work, pod)
 
     def _start_ttl(self, work: Work) -> float:
         """Start the TTL once and return its start on the operator's clock. finishedAt may come from a skewed clock.
@@ -129,7 +139,7 @@ class Lifetime:
         The status says Suspended until that Pod is gone, also after a resume. So no leader mistakes the program's exit
         for a result, or starts a second Pod.
         """
-        status = statuses.suspended_status(work.status, attempt.pod, attempt=work.next_attempt - 1, stamp=work.stamp)
+        status = statuses.suspended_status(work.status, attempt.pod, attempt=work.last_attempt, stamp=work.stamp)
         await self._writer.write(work, status)
         self._state.warm.release(work.uid)
         work.notes.reset_for_suspension()
@@ -140,7 +150,10 @@ class Lifetime:
 
     async def wait_for_old_pod(self, work: Work) -> Result | None:
         """Return when a resumed Sandbox should look again, or None if no Pod from before its suspension is left."""
-        if not await self._reader.confirm_pod_gone(work) or self._discard_warm_pod(work):
+        if not await self._reader.confirm_pod_gone(work):
+            return Result(_RECHECK_SECONDS)
+        is_warm_pod_alive = self._discard_warm_pod(work)
+        if is_warm_pod_alive:
             return Result(_RECHECK_SECONDS)
         # Restart the measurement of start latency, so that it leaves out the time spent suspended.
         work.notes.attempts.first_seen_s = work.now_s
@@ -152,7 +165,9 @@ class Lifetime:
         Return whether that Pod is still alive, in which case a delayed patch could still hand it over to the Sandbox.
         """
         placement = work.status.placement
-        pod = None if placement is None else self._state.warm.pods.get(placement.pod_uid or "")
+        if placement is None:
+            return False
+        pod = self._state.warm.pods.get(placement.pod_uid or "")
         if pod is None or pod.deleting or pod.namespace != work.sandbox.namespace:
             return False
         self._state.warm.discard(pod.uid)

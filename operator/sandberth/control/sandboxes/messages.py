@@ -1,7 +1,7 @@
 """Builds the messages for the end of an attempt or a Sandbox, with the field that would prevent it."""
 
 from sandberth.control.sandboxes.endings import (
-    LOW_ON,
+    LOW_ON_RESOURCE,
     MAX_EVICTIONS,
     OWN_DISK_LIMIT,
     Cause,
@@ -27,8 +27,10 @@ def terminal_ending(pod: PodFacts, spec: SandboxSpec, fleet: Fleet, *, failed_st
     cause = cause_of(pod)
     ran = may_have_run(pod)
     node = pod.node_name
-    why = loss_message(pod) if pod.reason or cause in {Cause.LOST, Cause.NODE_RAN_SHORT} else exit_message(pod)
-    if advice := _eviction_advice(pod, spec) or _oom_advice(pod, spec, fleet) or _architecture_advice(pod, spec, fleet):
+    is_lost = cause in {Cause.LOST, Cause.NODE_RAN_SHORT}
+    why = loss_message(pod) if is_lost or pod.reason else exit_message(pod)
+    advice = _eviction_advice(pod, spec) or _oom_advice(pod, spec, fleet) or _architecture_advice(pod, spec, fleet)
+    if advice:
         why = f"{why.rstrip('. ')}; {advice}"
     if cause is Cause.NODE_RAN_SHORT and is_last_try:
         what = f"{MAX_EVICTIONS} Pods were evicted; the last on {node}"
@@ -53,7 +55,7 @@ def missing_ending(status: SandboxStatus, last: PodFacts | None, why: str) -> En
     if not node and last is not None and may_have_run(last):
         node = last.node_name
     if not node:
-        return Ending(Cause.LOST, may_have_run=False, what="the Pod went before it was recorded", why=why)
+        return Ending(Cause.LOST, may_have_run=False, what="the Pod disappeared before it was recorded", why=why)
     return Ending(Cause.LOST, may_have_run=True, what=f"the Pod on {node} is gone", why=why)
 
 
@@ -63,7 +65,8 @@ def outdated_ending(pod: PodFacts) -> Ending:
 
 def after_shutdown_time(sandbox: Sandbox, pod: PodFacts | None) -> Finish:
     """Return the final status of an expired Sandbox. It has succeeded only if its program has started."""
-    if sandbox.status.started_at is not None or (pod is not None and pod.started_at and pod.ran):
+    has_pod_started = pod is not None and bool(pod.started_at) and pod.ran
+    if sandbox.status.started_at is not None or has_pod_started:
         return Finish(Phase.SUCCEEDED, FinishedReason.EXPIRED, "the shutdown time has come")
     return Finish(Phase.FAILED, FinishedReason.EXPIRED, never_started_message(sandbox.status))
 
@@ -84,40 +87,44 @@ def exit_message(pod: PodFacts) -> str:
     """Return how the program of a terminal Pod ended, in words."""
     if pod.phase == "Succeeded":
         return "the program ended with exit code 0"
-    parts = [f"{pod.reason}: {pod.message}".strip(": ").removesuffix("." if pod.exit_code else "")]
+    summary = f"{pod.reason}: {pod.message}".strip(": ")
+    if pod.exit_code:
+        summary = summary.removesuffix(".")
+    parts = [summary]
     if pod.exit_code is not None:
         container = f"container {pod.exit_container} ended with " if pod.exit_container else ""
-        parts.append(f"{container}exit code {pod.exit_code}")
-        parts += [part for part in (pod.exit_reason, pod.exit_message) if part]
+        parts += [f"{container}exit code {pod.exit_code}", pod.exit_reason, pod.exit_message]
     return "; ".join(part for part in parts if part) or "the Pod failed"
 
 
 def loss_message(pod: PodFacts) -> str:
     """Return why a terminal Pod was lost. The exit code says little, so it is used only if no other cause is known."""
+    if pod.reason and pod.phase == "Succeeded":
+        return f"{pod.reason}: {pod.message}".rstrip(": ")
     if pod.reason:
-        return f"{pod.reason}: {pod.message}".rstrip(": ") if pod.phase == "Succeeded" else exit_message(pod)
+        return exit_message(pod)
     if pod.disruption:
         return f"{pod.disruption}: {pod.disruption_message}".rstrip(": ")
     if pod.deleting:
         return "it was deleted"
-    return (
-        "its program ended unseen, as when its node restarts" if pod.exit_reason in UNSEEN_EXITS else exit_message(pod)
-    )
+    if pod.exit_reason in UNSEEN_EXITS:
+        return "its program ended unseen, as when its node restarts"
+    return exit_message(pod)
 
 
 def _eviction_advice(pod: PodFacts, spec: SandboxSpec) -> str:
-    said = pod.message or pod.disruption_message
-    disk = "the ephemeral-storage limits in podTemplate" if spec.pod_template else "resources.ephemeralStorage"
-    if said.startswith(f"{LOW_ON}memory"):
+    message = pod.message or pod.disruption_message
+    disk_field = "the ephemeral-storage limits in podTemplate" if spec.pod_template else "resources.ephemeralStorage"
+    if message.startswith(f"{LOW_ON_RESOURCE}memory"):
         reserved = f"{bytes_text(pod.requests.memory_bytes)} of" if pod.requests.memory_bytes else "no"
         field = "the memory requests in podTemplate" if spec.pod_template else "resources.memory"
         return f"it had reserved {reserved} memory, so raise {field}"
-    if said.startswith(f"{LOW_ON}ephemeral-storage") and not pod.main_ran:
+    if message.startswith(f"{LOW_ON_RESOURCE}ephemeral-storage") and not pod.main_ran:
         return "it had not started, and no reservation covers images, so its nodes need larger disks"
-    if said.startswith(f"{LOW_ON}ephemeral-storage"):
-        return f"reserve the disk that it needs with {disk}"
-    if OWN_DISK_LIMIT.match(said):
-        return "raise the volume's sizeLimit in podTemplate" if "EmptyDir" in said else f"raise {disk}"
+    if message.startswith(f"{LOW_ON_RESOURCE}ephemeral-storage"):
+        return f"reserve the disk that it needs with {disk_field}"
+    if OWN_DISK_LIMIT.match(message):
+        return "raise the volume's sizeLimit in podTemplate" if "EmptyDir" in message else f"raise {disk_field}"
     return ""
 
 
@@ -135,26 +142,37 @@ def _oom_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:
         return "its node was nearly full, so raise resources.memory, or resources.memoryLimit if it reached that"
     field = "resources.memory" if size.memory_limit is None else "resources.memoryLimit"
     advice = f"its memory limit was {size.memory_limit or size.memory}, so raise {field}"
-    return f"{advice}, or resources.memory if the node itself ran out" if size.may_exceed_memory else advice
+    if size.may_exceed_memory:
+        advice += ", or resources.memory if the node itself ran out"
+    return advice
 
 
 def _is_nearly_full(fleet: Fleet, node_name: str) -> bool:
     node = fleet.by_name(node_name)
-    return (
-        node is not None
-        and node.account.measurement.used.memory_bytes >= _NEARLY_FULL * node.facts.allocatable.memory_bytes
-    )
+    if node is None:
+        return False
+    return node.account.measurement.used.memory_bytes >= _NEARLY_FULL * node.facts.allocatable.memory_bytes
 
 
 def _architecture_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:
     node = fleet.by_name(pod.node_name)
-    began = moment(pod.started_at)
-    ended = moment(pod.finished_at)
-    if node is None or spec.placement.architecture or pod.exit_code not in _WRONG_FORMAT_CODES:
-        return ""
-    if cause_of(pod) is not Cause.OWN_FAULT or (began and ended and (ended - began).total_seconds() > 1):
+    if node is None or spec.placement.architecture or not _looks_like_wrong_format(pod):
         return ""
     own = node.facts.labels.get(ARCHITECTURE_LABEL)
-    if own is None or all(each.facts.labels.get(ARCHITECTURE_LABEL, own) == own for each in fleet.nodes.values()):
+    if own is None:
+        return ""
+    is_mixed_cluster = any(each.facts.labels.get(ARCHITECTURE_LABEL, own) != own for each in fleet.nodes.values())
+    if not is_mixed_cluster:
         return ""
     return f"it ended at once on {own}, so if its image is for another architecture, set placement.architecture"
+
+
+def _looks_like_wrong_format(pod: PodFacts) -> bool:
+    """Return whether a program has failed as one for another architecture would: at once, with a typical exit code."""
+    if pod.exit_code not in _WRONG_FORMAT_CODES or cause_of(pod) is not Cause.OWN_FAULT:
+        return False
+    began = moment(pod.started_at)
+    ended = moment(pod.finished_at)
+    if began is None or ended is None:
+        return True
+    return (ended - began).total_seconds() <= 1

@@ -1,6 +1,6 @@
 """Holds what the operator remembers about a Sandbox between two reconciles.
 
-This memory may be lost at any moment. A restart recovers everything essential from the Sandbox's status and its Pod.
+These notes may be lost at any moment. A restart recovers everything essential from the Sandbox's status and its Pod.
 """
 
 from collections.abc import Callable
@@ -18,8 +18,8 @@ class PlacingNotes:
     requirements: Requirements | None = None
     checked_generation: int = 0
     root_is_forbidden: bool = False  # True once Pod Security has rejected the Sandbox's Pod for running as root.
-    has_adapted: bool = False  # True once its Pod was built again at once, after a rejection that may be avoidable.
-    has_asked_in_vain: bool = False  # True once an unbound Pod was replaced because it could not get it a node.
+    has_adapted: bool = False  # True once its Pod was rebuilt immediately after a rejection that may be avoidable.
+    has_asked_in_vain: bool = False  # True once its unbound Pod was replaced for failing to get a node.
     waits_since_s: float | None = None
     dry_run: tuple[str, PodFacts | None] | None = None  # What its Pod was made from, and what admission made of it.
 
@@ -32,7 +32,8 @@ class PlacingNotes:
 
     def forget_requirements(self) -> None:
         """Drop the requirements, which are large and are needed only until there is a Pod."""
-        self.requirements = self.dry_run = None
+        self.requirements = None
+        self.dry_run = None
 
 
 @dataclass(slots=True)
@@ -84,7 +85,8 @@ class SandboxNotes:
         self.placing.forget_requirements()
         self.backoff.end()
         self.excluded.forget_counts()
-        self.attempts.record = self.pod.taken_by = None
+        self.attempts.record = None
+        self.pod.taken_by = None
 
 
 class NotesBySandbox(dict[str, SandboxNotes]):

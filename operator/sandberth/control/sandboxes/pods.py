@@ -26,8 +26,8 @@ _REPORT_UNBOUND_AFTER_SECONDS = 1.5
 _STATUS_DELAY_SECONDS = 0.05
 _STATUS_DELAY_PER_CREATE_SECONDS = 0.2
 _MAX_STATUS_DELAY_SECONDS = 10.0  # Clients give up on a Sandbox that shows no node.
-# kube-scheduler's reasons for refusing a node that will last, unlike a volume that is still being provisioned.
-_LASTING_REFUSAL = re.compile(
+# kube-scheduler's lasting reasons for rejecting a node. Others pass, such as a volume that is still being provisioned.
+_LASTING_REJECTION = re.compile(
     "affinity rules|topology spread constraints|volume node affinity conflict|PersistentVolume's node affinity"
     "|no available (disk|volume zone)|max volume count|available persistent volumes|enough free storage"
     "|cannot allocate all claims"
@@ -60,14 +60,18 @@ class Pods:
         excluded = work.notes.excluded
         cause = cause_of(pod)
         fleet = self._state.fleet
-        is_last_try = cause is Cause.NODE_RAN_SHORT and work.evictions + 1 >= MAX_EVICTIONS
         if cause is Cause.START_FAILED and pod.start_failure:
-            is_last_try = not await self._failed_starts.count_and_look_elsewhere(work, pod)
+            self._failed_starts.count(work, pod)
+            is_last_try = await self._failed_starts.is_last_try(work, pod)
         elif cause in {Cause.START_FAILED, Cause.REJECTED}:
-            failed = cause is Cause.START_FAILED
+            pod_failed = cause is Cause.START_FAILED
             node = fleet.by_name(pod.node_name)
-            excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=failed)
-            is_last_try = failed and excluded.failed_starts >= MAX_FAILED_STARTS
+            excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=pod_failed)
+            is_last_try = pod_failed and excluded.failed_starts >= MAX_FAILED_STARTS
+        elif cause is Cause.NODE_RAN_SHORT:
+            is_last_try = work.evictions + 1 >= MAX_EVICTIONS
+        else:
+            is_last_try = False
         ending = terminal_ending(
             pod, work.sandbox.spec, fleet, failed_starts=excluded.failed_starts, is_last_try=is_last_try
         )
@@ -78,8 +82,10 @@ class Pods:
         if isinstance(outcome, Ending):
             return await self._lifetime.end_attempt(work, outcome, pod)
         delay = _first_status_delay_seconds(work, pod)
-        if delay is not None and (seconds_left := delay - _age_seconds(work, pod)) > 0:
-            return min(outcome, Result(seconds_left))
+        if delay is not None:
+            seconds_left = delay - _age_seconds(work, pod)
+            if seconds_left > 0:
+                return min(outcome, Result(seconds_left))
         return min(outcome, await self._update_status(work, pod))
 
     async def _update_status(self, work: Work, pod: PodFacts) -> Result:
@@ -89,10 +95,11 @@ class Pods:
         if node_is_gone:
             # A Pod whose Node was deleted is lost, even if its status still says Running.
             result = await self._remover.remove(work, pod)
-        elif (seconds_left := _seconds_to_start_deadline(work, pod)) > 0:
-            result = Result(seconds_left)
         else:
-            return await self._lifetime.finish(work, after_start_deadline(work.sandbox, pod), pod)
+            seconds_left = _seconds_to_start_deadline(work, pod)
+            if seconds_left <= 0:
+                return await self._lifetime.finish(work, after_start_deadline(work.sandbox, pod), pod)
+            result = Result(seconds_left)
         node = self._state.fleet.by_name(pod.node_name)
         record, message = work.record_of(pod)
         status = statuses.pod_status(
@@ -135,7 +142,6 @@ class Pods:
     async def _follow_pinned(self, work: Work, pod: PodFacts) -> Result:
         """Give up the node that an unbound Pod is pinned to, if kube-scheduler refuses it or takes too long."""
         timer = work.notes.pod.unschedulable
-        limit = self._state.settings.unschedulable_after_seconds
         if pod.deleting:
             return await self._update_unbound_status(work, pod)
         if await self._reader.confirm_node_gone(pod):
@@ -145,13 +151,20 @@ class Pods:
             return await self._update_status(work, pod)
         if await self._may_move_at_once(work, pod):
             return await self._give_up_node(work, pod, f"kube-scheduler refused it: {pod.unschedulable}")
-        if (seconds_left := timer.start(pod.uid, work.now_s) + limit - work.now_s) > 0:
+        limit = self._state.settings.unschedulable_after_seconds
+        since_s = timer.start(pod.uid, work.now_s)
+        seconds_left = since_s + limit - work.now_s
+        if seconds_left > 0:
             return min(Result(seconds_left), await self._update_unbound_status(work, pod))
-        return await self._give_up_node(work, pod, f"kube-scheduler could not within {limit:g} s: {pod.unschedulable}")
+        why = f"kube-scheduler could not bind it within {limit:g} s: {pod.unschedulable}"
+        return await self._give_up_node(work, pod, why)
 
     async def _may_move_at_once(self, work: Work, pod: PodFacts) -> bool:
-        """The first round looks for a node that takes the Pod as it is. Later ones wait for warm Pods to give way."""
-        if pod.is_preempting or not _LASTING_REFUSAL.search(pod.unschedulable or ""):
+        """Return whether to give up a node that kube-scheduler has rejected, without waiting for its next try.
+
+        The first round looks for a node that takes the Pod as it is. Later ones wait for warm Pods to give way.
+        """
+        if pod.is_preempting or not _LASTING_REJECTION.search(pod.unschedulable or ""):
             return False
         node = self._state.fleet.by_name(pod.node_name)
         has_warm_pods = node is not None and node.account.warm > 0
@@ -165,33 +178,43 @@ class Pods:
 
     async def _update_unbound_status(self, work: Work, pod: PodFacts) -> Result:
         """Report that a Pod is unschedulable only after a delay, because kube-scheduler often binds it soon after."""
-        timer = work.notes.pod.unschedulable
-        ready = work.status.condition(SandboxCondition.READY)
-        if pod.unschedulable is None or timer.pod_uid is None:
-            hidden_seconds = inf
-        elif ready is not None and ready.message.startswith(statuses.SCHEDULER_SAYS):
-            hidden_seconds = 0.0
-        else:
-            delay = min(_REPORT_UNBOUND_AFTER_SECONDS, self._state.settings.unschedulable_after_seconds / 2)
-            hidden_seconds = timer.began_s + delay - work.now_s
-        if hidden_seconds <= 0:
+        seconds_left = self._seconds_until_reported(work, pod)
+        if seconds_left <= 0:
             return await self._update_status(work, pod)
-        return min(Result(hidden_seconds), await self._update_status(work, replace(pod, unschedulable=None)))
+        result = await self._update_status(work, replace(pod, unschedulable=None))
+        return min(Result(seconds_left), result)
+
+    def _seconds_until_reported(self, work: Work, pod: PodFacts) -> float:
+        """Return how much longer the status hides that a Pod is unschedulable."""
+        timer = work.notes.pod.unschedulable
+        if pod.unschedulable is None or timer.pod_uid is None:
+            return inf
+        ready = work.status.condition(SandboxCondition.READY)
+        if ready is not None and ready.message.startswith(statuses.SCHEDULER_PREFIX):
+            return 0.0  # It has been reported already.
+        delay = min(_REPORT_UNBOUND_AFTER_SECONDS, self._state.settings.unschedulable_after_seconds / 2)
+        return timer.began_s + delay - work.now_s
 
     async def _report_no_node(self, work: Work, pod: PodFacts) -> Result:
         """Write to the status why a Pod has no node yet. The write is delayed in case the Pod is bound quickly."""
         attempts = work.notes.attempts
-        scheduler = self._state.settings.scheduler_name
         attempts.pod_age.stop()  # The start deadline begins only when the Pod is bound to a node.
-        if scheduler and (seconds_left := attempts.first_seen_s + _REPORT_UNBOUND_AFTER_SECONDS - work.now_s) > 0:
+        seconds_left = attempts.first_seen_s + _REPORT_UNBOUND_AFTER_SECONDS - work.now_s
+        if self._state.settings.scheduler_name and seconds_left > 0:
             return Result(seconds_left)
-        said = f": {pod.unschedulable}" if pod.unschedulable else ""
-        message = f"the Pod waits for {f'the scheduler {scheduler}' if scheduler else 'kube-scheduler'} to bind it"
-        message += f" to any node{said}"
-        if unlisted := self._state.fleet.unlisted(pod.requests):
-            message = f"no node lists {', '.join(unlisted)}: check the name, or add a node or driver; {message}"
+        message = self._no_node_message(pod)
         size = Requirements(pod.nominal, pod.requests)
         return await self._writer.write_waiting(work, PlacedReason.NO_ELIGIBLE_NODE, message, requirements=size)
+
+    def _no_node_message(self, pod: PodFacts) -> str:
+        scheduler_name = self._state.settings.scheduler_name
+        scheduler = f"the scheduler {scheduler_name}" if scheduler_name else "kube-scheduler"
+        message = f"the Pod waits for {scheduler} to bind it to any node"
+        if pod.unschedulable:
+            message += f": {pod.unschedulable}"
+        if unlisted := self._state.fleet.unlisted(pod.requests):
+            message = f"no node lists {', '.join(unlisted)}: check the name, or add a node or driver; {message}"
+        return message
 
     async def _give_up_node(self, work: Work, pod: PodFacts, why: str) -> Result:
         """End the attempt, and exclude the node on which the Pod could not be bound."""
@@ -213,7 +236,8 @@ def _age_seconds(work: Work, pod: PodFacts) -> float:
 
 
 def _seconds_to_start_deadline(work: Work, pod: PodFacts) -> float:
-    if pod.phase != "Pending" or pod.main_ran or pod.deleting or not pod.created_at:
+    is_starting = pod.phase == "Pending" and not pod.main_ran and not pod.deleting
+    if not is_starting or not pod.created_at:
         return inf
     return work.sandbox.spec.lifetime.start_deadline_seconds - _age_seconds(work, pod)
 
@@ -223,9 +247,12 @@ def _first_status_delay_seconds(work: Work, pod: PodFacts) -> float | None:
 
     The delay lets one write cover placement and start. It grows in a burst, when saving a write matters more.
     """
-    is_new = pod.phase == "Pending" and not (pod.deleting or pod.waiting_message or pod.ran)
-    if not is_new or work.status.node_name is not None or work.status.attempt >= work.number_of(pod):
+    if pod.phase != "Pending":
         return None
-    others = max(0, work.notes.attempts.concurrent_creates - 1)
-    delay = _STATUS_DELAY_SECONDS + _STATUS_DELAY_PER_CREATE_SECONDS * others
+    has_news = pod.deleting or bool(pod.waiting_message) or pod.ran
+    is_in_status = work.status.node_name is not None or work.status.attempt >= work.number_of(pod)
+    if has_news or is_in_status:
+        return None
+    other_creates = max(0, work.notes.attempts.concurrent_creates - 1)
+    delay = _STATUS_DELAY_SECONDS + _STATUS_DELAY_PER_CREATE_SECONDS * other_creates
     return min(delay, _MAX_STATUS_DELAY_SECONDS, work.sandbox.spec.lifetime.start_deadline_seconds)

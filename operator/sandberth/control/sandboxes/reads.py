@@ -23,7 +23,7 @@ class Reader:
         return self._state.stores.sandboxes.get(work.uid) is work.seen
 
     async def confirm_current(self, work: Work) -> bool:
-        """Return whether the cached Sandbox is up to date. Reread it once if it was cached before this replica led."""
+        """Return whether the cached Sandbox is up to date. Reread it once if it predates this replica's leadership."""
         if work.uid not in self._state.stores.unverified:
             return True
         await self.reread(work)
@@ -40,7 +40,7 @@ class Reader:
             self._state.stores.observe_sandbox(current)
 
     async def confirm_network_known(self, work: Work) -> bool:
-        """Cache all that decides the network of a Sandbox's next Pod. Return False if the Sandbox changed by that.
+        """Cache all that decides the network of a Sandbox's next Pod. Return False if that changed the Sandbox.
 
         For about a second after a CRD upgrade, an open watch still drops the fields that the old CRD did not know.
         """
@@ -48,8 +48,10 @@ class Reader:
         namespace = work.seen.namespace
         if lost_fields(work.sandbox):
             current = await state.api.get(sandbox_path(namespace, work.seen.name))
-            if current is not None and (complete := cached_sandbox(current)).content != work.seen.content:
-                state.stores.sandboxes.revise(complete)
+            if current is not None:
+                complete = cached_sandbox(current)
+                if complete.content != work.seen.content:
+                    state.stores.sandboxes.revise(complete)
             if not self.is_unchanged(work):
                 return False
         # A namespace that is not cached yet may demand a stricter network than the Sandbox asks for.
@@ -68,8 +70,10 @@ class Reader:
 
     async def confirm_pod_gone(self, work: Work) -> bool:
         """Return whether a Pod that is missing from the cache really does not exist."""
-        placement = work.status.placement if work.status.is_suspended else None
-        name = work.status.pod_name if placement is None else placement.suspended_pod
+        status = work.status
+        name = status.pod_name
+        if status.is_suspended and status.placement is not None:
+            name = status.placement.suspended_pod
         found = await self._state.api.get(pod_path(work.sandbox.namespace, name or work.sandbox.name))
         pod = None if found is None else convert_pod(found)
         if pod is None or pod.owner_uid != work.uid:
@@ -80,11 +84,14 @@ class Reader:
     async def read_claimed_pod(self, work: Work) -> PodFacts | None:
         """Return the warm Pod that a Sandbox's status names, or None if it is gone."""
         pods = self._state.stores.pods
-        found = await self._state.api.get(pod_path(work.sandbox.namespace, work.status.pod_name or work.sandbox.name))
+        name = work.status.pod_name or work.sandbox.name
+        found = await self._state.api.get(pod_path(work.sandbox.namespace, name))
         if found is not None:
             pods.observe(convert_pod(found), in_stream=False)
-        elif (cached := pods.get(work.seen.claimed_pod)) is not None and cached.namespace == work.sandbox.namespace:
-            pods.observe(cached, deleted=True, in_stream=False)
+        else:
+            cached = pods.get(work.seen.claimed_pod)
+            if cached is not None and cached.namespace == work.sandbox.namespace:
+                pods.observe(cached, deleted=True, in_stream=False)
         return pods.get(work.seen.claimed_pod)
 
     async def reread_pod(self, uid: str, pod: PodFacts) -> PodFacts | None:
@@ -111,6 +118,7 @@ class Reader:
         if node is not None and pod.node_uid in {"", node.facts.uid}:
             return False
         current = await self._state.api.get(node_path(pod.node_name))
-        if current is not None:
-            self._state.stores.observe_node(current)
-        return current is None or pod.node_uid not in {"", current["metadata"]["uid"]}
+        if current is None:
+            return True
+        self._state.stores.observe_node(current)
+        return pod.node_uid not in {"", current["metadata"]["uid"]}

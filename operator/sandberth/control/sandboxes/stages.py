@@ -30,12 +30,12 @@ class Stage(Enum):
     MISSING = auto()  # The Pod is gone, and no end was seen.
     GIVEN_UP = auto()  # The attempt is closed because its Pod did not start. That Pod is still there.
     CLOSED = auto()  # The attempt is closed, and its ended Pod is still there.
-    SUSPENDED = auto()  # A suspension has closed the attempt. From now on, the end of its Pod counts for nothing.
+    SUSPENDED = auto()  # A suspension has closed the attempt. From now on, the end of its Pod is ignored.
 
 
 class Attempt(NamedTuple):
     stage: Stage
-    pod: PodFacts | None = None  # As it counts: with all that was ever seen of it, and without injected sidecars.
+    pod: PodFacts | None = None  # Corrected by all that was ever seen of it, and without injected sidecars.
     pod_exists: bool = False
     is_behind_status: bool = False  # The status is newer than this Pod, so the cache may have missed its deletion.
 
@@ -48,12 +48,12 @@ def observe(sandbox: Sandbox, cached: PodFacts | None, history: PodFacts | None,
     """Return the attempt, given the Sandbox's Pod in the cache and what `history.py` remembers of its last one."""
     status = sandbox.status
     if cached is not None:
-        pod = _as_it_counts(sandbox, with_earlier(cached, history))
+        pod = _corrected(sandbox, with_earlier(cached, history))
         stage = _stage_with_pod(sandbox, pod, attempts)
         return Attempt(stage, pod, pod_exists=True, is_behind_status=_is_behind(status, pod))
     last = None
     if history is not None and _belongs_to_this_attempt(sandbox, history):
-        last = _as_it_counts(sandbox, history)
+        last = _corrected(sandbox, history)
     return Attempt(_stage_without_pod(sandbox, last, attempts), last)
 
 
@@ -66,7 +66,7 @@ def _stage_with_pod(sandbox: Sandbox, pod: PodFacts, attempts: Attempts) -> Stag
             return Stage.CLOSED
         if not pod.bound or _waits_for(status) == PlacedReason.NODES_REFUSED:
             return Stage.GIVEN_UP
-        return Stage.LIVE  # It has come to life after all, as when kube-scheduler binds it at the last moment.
+        return Stage.LIVE  # It has started after all, as when kube-scheduler binds it at the last moment.
     if _predates_the_spec(sandbox, pod):
         return Stage.OUTDATED
     if pod.terminal:
@@ -99,11 +99,15 @@ def attempt_number(status: SandboxStatus, pod: PodFacts) -> int:
     The number is limited so that the number of the following attempt still fits into the status.
     """
     text = (pod.attempt_id or "").rpartition(".")[2]
-    number = int(text) if text.isascii() and text.isdecimal() and len(text) < 10 else 1
-    return number if 1 <= number <= max(_MAX_ATTEMPTS, status.attempt + 1) else 1
+    is_number = text.isascii() and text.isdecimal() and len(text) < 10
+    if not is_number:
+        return 1
+    number = int(text)
+    max_number = max(_MAX_ATTEMPTS, status.attempt + 1)
+    return number if 1 <= number <= max_number else 1
 
 
-def _as_it_counts(sandbox: Sandbox, pod: PodFacts) -> PodFacts:
+def _corrected(sandbox: Sandbox, pod: PodFacts) -> PodFacts:
     status = sandbox.status
     if status.node_name is not None and status.placement is not None and status.attempt == attempt_number(status, pod):
         # An earlier leader may have seen a run that the Pod no longer shows.
@@ -136,7 +140,10 @@ def _belongs_to_this_attempt(sandbox: Sandbox, pod: PodFacts) -> bool:
 
 
 def _is_behind(status: SandboxStatus, pod: PodFacts) -> bool:
-    """A new leader's watches may deliver the status that closes an attempt before the deletion of its Pod."""
+    """Return whether the status is newer than the cached Pod.
+
+    A new leader's watches may deliver the status that closes an attempt before the deletion of its Pod.
+    """
     number = attempt_number(status, pod)
     if number == status.attempt:
         return status.node_name is None and pod.bound and not pod.terminal
@@ -163,11 +170,13 @@ def _predates_the_spec(sandbox: Sandbox, pod: PodFacts) -> bool:
 
 def _waits_for(status: SandboxStatus) -> str:
     placed = status.condition(SandboxCondition.PLACED)
-    return placed.reason if placed is not None and status.phase is Phase.PENDING else ""
+    if placed is None or status.phase is not Phase.PENDING:
+        return ""
+    return placed.reason
 
 
 def _claimed_uid(status: SandboxStatus) -> str:
-    """A claim writes the phase Running at once, together with the warm Pod's UID."""
+    """Return the UID of the claimed warm Pod, or "". A claim writes it together with the phase Running."""
     if status.phase is not Phase.RUNNING or status.placement is None:
         return ""
     return status.placement.pod_uid or ""

@@ -26,8 +26,8 @@ _NO_SUCH_IMAGE = re.compile(
 # What runc and crun say about a wrong command. containerd then fails the Pod, but CRI-O lets the kubelet keep trying.
 _NO_SUCH_PROGRAM = re.compile(r"CreateContainerError: .*(exec: \\*\"|executable file|open executable)", re.DOTALL)
 _PULL_FAILURES = ("ErrImagePull", "ImagePullBackOff")
-# That leaves time for the kubelet's second pull, in case the image or its pull secret was about to be created.
-_NO_SUCH_IMAGE_SECONDS = 20.0
+# This leaves time for the kubelet's second pull, in case the image or its pull secret was about to be created.
+_MISSING_IMAGE_GRACE_SECONDS = 20.0
 _ROOM_POLL_SECONDS = 2.0
 
 
@@ -43,38 +43,52 @@ class FailedStarts:
             return Ending(Cause.OWN_FAULT, pod.ran, "cannot pull its image", f"InvalidImageName: {pod.waiting_message}")
         if not pod.start_failure:
             return DONE
-        # A new node often has no address for its first seconds. Waiting for one then beats waiting for room elsewhere.
-        if (
-            pod.lacks_network
-            and work.now_s < work.notes.pod.no_address.start(pod.uid, work.now_s) + HICCUP_SECONDS
-            and not await self.has_another_node(work, pod, with_room=True)
-        ):
+        if await self._should_wait_for_address(work, pod):
             return Result(_ROOM_POLL_SECONDS)
-        is_last_try = not await self.count_and_look_elsewhere(work, pod)
+        self.count(work, pod)
+        is_last_try = await self.is_last_try(work, pod)
         what = f"unable to start on {pod.node_name}"
         ending = Ending(_cause_of_wait(pod), pod.ran, what, pod.start_failure, is_last_try)
-        return ending if outcome_of(ending, work.sandbox.spec.recovery) else self._judge_missing_image(work, pod)
+        keeps_waiting = outcome_of(ending, work.sandbox.spec.recovery) is None
+        if keeps_waiting:
+            return self._judge_missing_image(work, pod)
+        return ending
 
-    async def count_and_look_elsewhere(self, work: Work, pod: PodFacts) -> bool:
-        """Count a Pod's failed start once, and return whether the Sandbox has a try and a node left."""
+    async def _should_wait_for_address(self, work: Work, pod: PodFacts) -> bool:
+        """A new node often has no address for its first seconds. Waiting for one beats waiting for room elsewhere."""
+        if not pod.lacks_network:
+            return False
+        since_s = work.notes.pod.no_address.start(pod.uid, work.now_s)
+        if work.now_s >= since_s + HICCUP_SECONDS:
+            return False
+        return not await self.has_another_node(work, pod, with_room=True)
+
+    def count(self, work: Work, pod: PodFacts) -> None:
+        """Count a Pod's failed start once, and exclude the nodes on which it would fail again."""
         excluded = work.notes.excluded
         node = self._state.fleet.by_name(pod.node_name)
         excluded.count_failed_start(pod.uid, node, work.now_s, lacks_address=pod.lacks_network)
         if node is not None and NO_PLATFORM.search(pod.start_failure):
             excluded.avoid_architecture_of(node, work.sandbox.spec)
-        return excluded.failed_starts < MAX_FAILED_STARTS and await self.has_another_node(work, pod, with_room=False)
+
+    async def is_last_try(self, work: Work, pod: PodFacts) -> bool:
+        """Return whether the Sandbox has run out of tries or nodes. Call `count` first."""
+        if work.notes.excluded.failed_starts >= MAX_FAILED_STARTS:
+            return True
+        return not await self.has_another_node(work, pod, with_room=False)
 
     async def has_another_node(self, work: Work, pod: PodFacts, *, with_room: bool) -> bool:
         """Return whether an untried node could take the Sandbox: now, or else after others have ended."""
         state = self._state
         tried = work.notes.excluded
-        requirements = (await Validator(state).validate(work.sandbox)).requirements
-        parameters = state.flags.parameters
+        validated = await Validator(state).validate(work.sandbox)
+        requirements = validated.requirements
         if requirements is None:
             return False
-        excluded = failing_nodes(state, work.sandbox.namespace).union(
-            tried.failed_nodes, tried.of_wrong_architecture(state.fleet.nodes, work.sandbox.spec)
-        )
+        parameters = state.flags.parameters
+        failing = failing_nodes(state, work.sandbox.namespace)
+        wrong_architecture = tried.of_wrong_architecture(state.fleet.nodes, work.sandbox.spec)
+        excluded = failing.union(tried.failed_nodes, wrong_architecture)
         others = (node for node in state.fleet.nodes.values() if node.facts.name != pod.node_name)
         if with_room:
             excluded |= tried.refresh(state.fleet.nodes, work.now_s, work.sandbox.spec)
@@ -89,7 +103,8 @@ class FailedStarts:
             notes.no_image_message = f"{problem}: {pod.start_failure}"
         if notes.no_image.pod_uid != pod.uid:
             return DONE
-        if (seconds_left := notes.no_image.began_s + _NO_SUCH_IMAGE_SECONDS - work.now_s) > 0:
+        seconds_left = notes.no_image.began_s + _MISSING_IMAGE_GRACE_SECONDS - work.now_s
+        if seconds_left > 0:
             return Result(seconds_left)
         return Ending(Cause.OWN_FAULT, pod.ran, notes.no_image_message)
 
@@ -101,7 +116,7 @@ def _cause_of_wait(pod: PodFacts) -> Cause:
 
 
 def _image_problem(failure: str) -> str:
-    """Return why further pulls would be in vain, or "" if they may succeed."""
+    """Return why further pulls cannot succeed, or "" if they may."""
     if failure.startswith("ErrImageNeverPull"):
         return "its node lacks its image, so load it there or change imagePullPolicy"
     if not failure.startswith(_PULL_FAILURES):

@@ -13,6 +13,7 @@ from sandberth.control.cache.stores import CachedSandbox
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.endings import Cause, Finish, Retry
 from sandberth.control.sandboxes.events import reference_to
+from sandberth.control.sandboxes.mergepatch import merge_patch, patched
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.work import Work
@@ -36,9 +37,10 @@ class StatusWriter:
     async def write(self, work: Work, status: SandboxStatus) -> None:
         """Write a changed status to the version that was read, so a newer spec is never marked as placed."""
         if work.evictions and status.placement is not None and status.placement.evictions is None:
-            placement = status.placement.model_copy(update={"evictions": work.evictions})  # It outlives each decision.
+            # A new placement decision lacks the count of evictions, which must outlive each attempt.
+            placement = status.placement.model_copy(update={"evictions": work.evictions})
             status = status.model_copy(update={"placement": placement})
-        changes = statuses.merge_patch(work.status.to_api(), status.to_api())
+        changes = merge_patch(work.status.to_api(), status.to_api())
         if not changes:
             return
         try:
@@ -59,21 +61,18 @@ class StatusWriter:
     ) -> Result:
         """Write that a Sandbox has no node: at once for a new reason, rate-limited for a new message."""
         old = work.status.condition(SandboxCondition.PLACED)
-        if (
-            old is not None
-            and old.reason == reason
-            and old.observed_generation == work.sandbox.generation
-            and work.status.phase is Phase.PENDING
-        ):
+        if old is not None and _is_same_wait(work, old, reason):
             if old.message == statuses.shortened(message):
                 return DONE
-            if (seconds_left := work.notes.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s) > 0:
+            seconds_left = work.notes.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s
+            if seconds_left > 0:
                 return Result(seconds_left)
         status = statuses.waiting_status(
             work.status, reason, message, stamp=work.stamp, record=record, requirements=requirements
         )
         if reason in QUEUED:
-            placement = (status.placement or Decision()).model_copy(update={"first_version": work.notes.first_version})
+            placement = status.placement or Decision()
+            placement = placement.model_copy(update={"first_version": work.notes.first_version})
             status = status.model_copy(update={"placement": placement})
         await self.write(work, status)
         work.notes.pending_written_s = work.now_s
@@ -98,18 +97,27 @@ class StatusWriter:
 
     async def write_finished(self, work: Work, finish: Finish, pod: PodFacts | None) -> Result:
         """Write a Sandbox's final status. Its Pod may be deleted only after this write."""
-        number = 0 if pod is None else work.number_of(pod)
         record = None
-        placed = ""
+        placed_message = ""
         if pod is not None and pod.node_name:
-            record, placed = work.record_of(pod)
+            record, placed_message = work.record_of(pod)
         status = work.status
         # The final status also sets the Placed condition, because a short program may end before that was written.
-        if placed:
+        if placed_message:
             status = statuses.with_condition(
-                status, SandboxCondition.PLACED, True, PlacedReason.PLACED, placed, stamp=work.stamp
+                status, SandboxCondition.PLACED, PlacedReason.PLACED, placed_message, is_true=True, stamp=work.stamp
             )
-        final = statuses.finished_status(status, *finish, stamp=work.stamp, pod=pod, attempt=number, record=record)
+        number = 0 if pod is None else work.number_of(pod)
+        final = statuses.finished_status(
+            status,
+            finish.phase,
+            finish.reason,
+            finish.message,
+            stamp=work.stamp,
+            pod=pod,
+            attempt=number,
+            record=record,
+        )
         await self.write(work, final)
         self._state.metrics.finished.labels(finish.reason.value).inc()
         if final.started_at is not None and final.finished_at is not None:
@@ -124,12 +132,11 @@ class StatusWriter:
             return DONE
         document = msgspec.json.decode(seen.content)
         generation = document["metadata"].get("generation", 0)
-        status = document["status"]
-        status = status if isinstance(status, dict) else {}
+        status = document["status"] if isinstance(document["status"], dict) else {}
         message = statuses.shortened(f"the Sandbox cannot be read: {why}")
         conditions = _readable_conditions(status.get("conditions"))
         old = next((item for item in conditions if item.type == SandboxCondition.PLACED), None)
-        if old is not None and (old.message, old.observed_generation) == (message, generation):
+        if old is not None and old.message == message and old.observed_generation == generation:
             return DONE
         others = [item.to_api() for item in conditions if item.type != SandboxCondition.PLACED]
         condition = Condition(
@@ -149,15 +156,23 @@ class StatusWriter:
     async def _store(self, seen: CachedSandbox, changes: Mapping[str, Any]) -> None:
         """Write the whole status with these changes, because a PUT costs the API server less than a PATCH."""
         document = msgspec.json.decode(seen.content)
-        status = statuses.patched(document["status"], changes)
+        status = patched(document["status"], changes)
         answer = await self._state.api.put_sandbox_status(document["metadata"], status)
         with self._state.suppress_requeue(seen.uid):
             self._state.stores.observe_sandbox(answer)
 
 
+def _is_same_wait(work: Work, placed: Condition, reason: PlacedReason) -> bool:
+    """Return whether the status already says that this generation of the Sandbox waits for this reason."""
+    is_current = placed.observed_generation == work.sandbox.generation
+    return is_current and placed.reason == reason and work.status.phase is Phase.PENDING
+
+
 def _readable_conditions(found: object) -> list[Condition]:
+    if not isinstance(found, list):
+        return []
     conditions = []
-    for item in found if isinstance(found, list) else ():
+    for item in found:
         with suppress(ValidationError):
             conditions.append(Condition.model_validate(item))
     return conditions

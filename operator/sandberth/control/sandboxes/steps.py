@@ -27,7 +27,7 @@ class Step(Enum):
     TERMINATE = auto()  # Delete the Pod of a deleted Sandbox, unless `--cascade=orphan` has asked to keep it.
 
 
-_STEP_IN = {
+_STEP_BY_STAGE = {
     Stage.UNPLACED: Step.PLACE,
     Stage.BINDING: Step.RESEND,
     Stage.CLAIMING: Step.HAND_OVER,
@@ -50,7 +50,7 @@ def next_step(attempt: Attempt, sandbox: Sandbox, wall_s: float) -> Step:  # noq
     if sandbox.deletion_timestamp is not None:
         return Step.RESEND if stage is Stage.UNANSWERED else Step.TERMINATE
 
-    # 2. With this policy the Sandbox goes at its shutdown time, in any phase.
+    # 2. With this policy the Sandbox is deleted at its shutdown time, in any phase.
     if is_time_up and sandbox.spec.lifetime.shutdown_policy == "Delete":
         return Step.DELETE_SANDBOX
 
@@ -80,7 +80,7 @@ def next_step(attempt: Attempt, sandbox: Sandbox, wall_s: float) -> Step:  # noq
         return Step.DELETE_POD if attempt.pod_exists else Step.RESUME
 
     # 9. Otherwise the stage alone decides.
-    return _STEP_IN[stage]
+    return _STEP_BY_STAGE[stage]
 
 
 def seconds_until_shutdown(sandbox: Sandbox, wall_s: float) -> float:

@@ -26,11 +26,11 @@ from sandberth.kube.podbuilding.admitted import as_admitted
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.podrequests import PodSpecError
 
-_WARM_POD = Ticket(inf, 0, "", "")
+_WARM_POD_TICKET = Ticket(created_s=inf, first_version=0, uid="", namespace="")  # It comes after every Sandbox.
 
 
 class Group(NamedTuple):
-    """Is equal for Sandboxes that fit the same nodes."""
+    """The key that Sandboxes share if they fit the same nodes."""
 
     requirements: Requirements
     excluded: frozenset[str]
@@ -48,20 +48,31 @@ class Waits:
         self._kept = KeptRoom(state.fleet)
         self.priorities = Priorities(state)
         self.for_node: NodeQueue[Group] = NodeQueue(
-            queue.add, self._precedence, state.now_s, lambda group: group.requirements.constraints.node_selector
+            enqueue=queue.add,
+            precedence=self._precedence,
+            now_s=state.now_s,
+            labels_of=lambda group: group.requirements.constraints.node_selector,
         )
         self.for_quota = QuotaQueues(self._retry_within_quota, self.priorities.value, state.now_s)
 
     def group_of(self, requirements: Requirements, excluded: frozenset[str]) -> Group:
-        is_named = any(requirements.namespace in health.namespaces for health in self._state.fleet.starts.failing())
-        return Group(requirements, excluded, requirements.namespace if is_named else "")
+        namespace = requirements.namespace
+        has_failing_node = any(namespace in health.namespaces for health in self._state.fleet.starts.failing())
+        return Group(requirements, excluded, failing_namespace=namespace if has_failing_node else "")
 
     async def restore(self, waiting: Iterable[Work]) -> None:
         """Give the Sandboxes that waited under an earlier leader their places back, before any of them is tried."""
-        served = self._last_placements()
+        last_placements = self._last_placements()
+
+        def turn_of(work: Work) -> tuple[float, int]:
+            # A namespace went to the back when its oldest Sandbox began to wait, or when another one got a Pod.
+            ticket = work.ticket
+            created = (ticket.created_s, ticket.first_version)
+            last_placed = last_placements.get(ticket.namespace, (0, 0))
+            return max(created, last_placed)
+
         classes: set[str] = set()
-        # A namespace went to the back when its oldest Sandbox began to wait, or when another one got a Pod.
-        for work in sorted(waiting, key=lambda each: max(each.ticket[:2], served.get(each.sandbox.namespace, (0, 0)))):
+        for work in sorted(waiting, key=turn_of):
             try:
                 requirements = requirements_of(work.sandbox.spec, namespace=work.sandbox.namespace)
             except PodSpecError:
@@ -74,32 +85,45 @@ class Waits:
                 self.for_quota.join(work.ticket, quota_demand(work.sandbox.spec), placed.message)
             else:
                 self.for_node.add(work.ticket, self.group_of(requirements, frozenset()))
+        any_class = max(classes, default="")  # One refresh reads all classes, but the name "" would skip it.
         with suppress(SandberthError):  # Each reconcile tries again.
-            await self.priorities.refresh(max(classes, default=""))
+            await self.priorities.refresh(any_class)
 
     def _last_placements(self) -> dict[str, tuple[float, int]]:
+        """Return the creation time and resourceVersion of each namespace's newest placed Pod."""
         newest: dict[str, tuple[str, int]] = {}
         for pod in self._state.stores.pods:
             if pod.owner_uid is not None and pod.unbound is None:
-                newest[pod.namespace] = max((pod.created_at, pod.resource_version), newest.get(pod.namespace, ("", 0)))
-        times = ((namespace, moment(text), version) for namespace, (text, version) in newest.items())
-        return {namespace: (time.timestamp(), version) for namespace, time, version in times if time is not None}
+                newest_so_far = newest.get(pod.namespace, ("", 0))
+                newest[pod.namespace] = max((pod.created_at, pod.resource_version), newest_so_far)
+        placements = {}
+        for namespace, (created_at, version) in newest.items():
+            created = moment(created_at)
+            if created is not None:
+                placements[namespace] = (created.timestamp(), version)
+        return placements
 
     def _precedence(self, ticket: Ticket, group: Group) -> tuple[bool, float, bool]:
-        """Order by priority, but let nobody wait for a namespace that cannot create Pods. Kept room stays kept."""
+        """Return a Sandbox's sort key in the queue for nodes, lowest first.
+
+        Nobody waits behind a namespace that cannot create Pods. Apart from that, priority decides, and then whether a
+        node is already kept for the Sandbox.
+        """
         if group.requirements.warm:
-            return True, inf, True
+            return True, inf, True  # A warm Pod comes last in every respect.
         is_blocked = self._state.api.creates.is_blocked(ticket.namespace)
         priority = self.priorities.value(group.requirements.priority_class)
-        return is_blocked, -priority, not self._kept.has_node(ticket.uid)
+        has_kept_node = self._kept.has_node(ticket.uid)
+        return is_blocked, -priority, not has_kept_node
 
     def without_node(self) -> list[Demand]:
         """Return what the Sandboxes that wait for a node need, in the order in which they get room."""
         demands = []
         kept = self._kept.nodes()
-        kept_for_earlier = frozenset[str]()
+        kept_for_earlier: frozenset[str] = frozenset()
         for ticket, group in self.for_node.firsts():
-            demands.append(Demand(group.requirements, self.for_node.size_of(group), group.excluded | kept_for_earlier))
+            count = self.for_node.size_of(group)
+            demands.append(Demand(group.requirements, count, group.excluded | kept_for_earlier))
             if ticket.uid in kept:
                 kept_for_earlier |= {kept[ticket.uid]}
         return demands
@@ -109,15 +133,15 @@ class Waits:
         return frozenset(node for other, node in self._kept.nodes().items() if other != uid and other in self.for_node)
 
     def keep_from_pool(self, requirements: Requirements, node: Node) -> bool:
-        """Keep a node from a new warm Pod if a waiting Sandbox needs the room. Return whether so."""
-        return self.keep_for_another(_WARM_POD, requirements, node)
+        """Keep a node from a new warm Pod if a waiting Sandbox needs the room. Return whether it was kept."""
+        return self.keep_for_another(_WARM_POD_TICKET, requirements, node)
 
     def keep_for_another(self, ticket: Ticket, requirements: Requirements, node: Node) -> bool:
-        """Keep a node from a Sandbox if one ahead of it needs the room. Return whether so."""
+        """Keep a node from a Sandbox if one ahead of it needs the room. Return whether it was kept."""
         parameters = self._state.flags.parameters
         now_s = self._state.now_s()
         firsts = self.for_node.firsts_for(node.facts.labels.items(), self._kept.sandboxes())
-        waiters = [self._waiter(*first) for first in firsts]
+        waiters = [self._waiter(first, group) for first, group in firsts]
         asker = self._waiter(ticket, Group(requirements, frozenset()))
         self._kept.review(waiters, parameters, now_s)
         is_kept = self._kept.keep_from(asker, node, waiters, parameters, now_s)
@@ -156,7 +180,10 @@ class Waits:
         self.for_node.add(work.ticket, self.group_of(requirements, excluded), is_held_back=is_held_back)
         # No other node fits, so those on which kube-scheduler failed to bind the Pod are tried again.
         exclusions = work.notes.excluded
-        return exclusions.retry_unbindable_at_s - work.now_s if exclusions.limit_unbindable() else inf
+        has_set_expiry = exclusions.limit_unbindable()
+        if has_set_expiry:
+            return exclusions.retry_unbindable_at_s - work.now_s
+        return inf
 
     def back_off(self, work: Work, reason: PlacedReason, message: str) -> float:
         """Pause a Sandbox whose Pod was rejected as invalid, or by a quota or policy. Return for how many seconds."""
@@ -168,13 +195,13 @@ class Waits:
         return pause
 
     def quota_rejection_ahead(self, work: Work) -> str | None:
-        """Return why others were rejected that are ahead of a Sandbox in the queue for quota, or None if none are."""
+        """Return why the Sandboxes ahead of this one in the queue for quota were rejected, if there are any."""
         if not self.for_quota.has_queue(work.sandbox.namespace):
             return None
         return self.for_quota.rejection_ahead(work.ticket, quota_demand(work.sandbox.spec))
 
     def hold_back_for_quota(self, work: Work) -> float:
-        """Queue a Sandbox behind those, and pause it. Return for how many seconds."""
+        """Queue a Sandbox behind others that wait for quota, and pause it. Return for how many seconds."""
         self.for_quota.hold_back(work.ticket, quota_demand(work.sandbox.spec))
         return self._pause(work, PlacedReason.QUOTA_EXCEEDED)
 
@@ -199,7 +226,8 @@ class Waits:
     def pause_after_create(self, request: OpenRequest | None, error: SandberthError) -> float:
         """Count a create that got no response, and return in how many seconds to repeat it."""
         self._state.metrics.retries.labels("create", failure_of(error)).inc()
-        pause = pause_after(error, 1 if request is None else request.tries, self._state.rng)
+        tries = 1 if request is None else request.tries
+        pause = pause_after(error, tries, self._state.rng)
         if request is not None and retry_after_seconds(error):
             request.not_before_s = self._state.now_s() + pause
         return pause
@@ -207,7 +235,8 @@ class Waits:
     def pause_after_reconcile(self, uid: str, error: SandberthError) -> float:
         """Count a failed reconcile, and return in how many seconds to repeat it."""
         self._state.metrics.retries.labels("sandbox", failure_of(error)).inc()
-        count = self._errors[uid] = self._errors.get(uid, 0) + 1
+        count = self._errors.get(uid, 0) + 1
+        self._errors[uid] = count
         pause = pause_after(error, count, self._state.rng)
         # A Sandbox whose reconciles keep failing stops waiting for nodes and quota, so that it blocks no others. A
         # write conflict does not trigger this, because keep-alive renewals cause conflicts.

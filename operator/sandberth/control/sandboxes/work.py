@@ -15,7 +15,7 @@ from sandberth.kube.resources.sandbox import Decision, Sandbox, SandboxStatus
 
 @dataclass(slots=True)
 class Work:
-    """Holds the Sandbox as it was read, its memory, and the time at which the reconcile began."""
+    """Holds the Sandbox as it was read, its notes, and the time at which the reconcile began."""
 
     uid: str
     seen: CachedSandbox
@@ -42,12 +42,18 @@ class Work:
         return Ticket(created_s, self.notes.first_version, self.uid, self.sandbox.namespace)
 
     @property
+    def last_attempt(self) -> int:
+        return max(self.notes.attempts.last_number, self.status.attempt)
+
+    @property
     def next_attempt(self) -> int:
-        return 1 + max(self.notes.attempts.last_number, self.status.attempt)
+        return self.last_attempt + 1
 
     @property
     def evictions(self) -> int:
-        return self.status.placement.evictions or 0 if self.status.placement is not None else 0
+        if self.status.placement is None:
+            return 0
+        return self.status.placement.evictions or 0
 
     def number_of(self, pod: PodFacts) -> int:
         return attempt_number(self.status, pod)
@@ -59,32 +65,39 @@ class Work:
         return RunAs(self.sandbox.spec.run_as or default)
 
     def network_notes(self, pod: PodFacts) -> list[str]:
-        """Return a note for the condition Placed if a Pod is closed in another way than its Sandbox asked for."""
+        """Return a remark for the condition Placed if a Pod's network is closed, and not as its Sandbox asked."""
         if pod.network in {Network.OPEN, self.sandbox.spec.network}:
             return []
         return [f"its network is {pod.network}, because an administrator has set that as the default or the minimum"]
 
     def record_of(self, pod: PodFacts) -> tuple[Decision | None, str]:
         """Return a Pod's placement decision and the message for the condition Placed, which is "" if unchanged."""
-        record = self.notes.attempts.record
-        decision = None
-        message = ""
-        if record is not None and record.number == self.number_of(pod):
-            decision = record.decision()
-            message = record.message
-            # Drop the operator's placement decision if kube-scheduler bound the Pod to a different node.
-            if decision.node != pod.node_name:
-                decision = None
-                message = ""
+        decision, message = self._own_decision_for(pod)
         if self.status.node_name == pod.node_name:
             return decision, message
-        notes = [f"warning: {text}" for text in self.notes.attempts.warnings]
-        if self.notes.claim.missed_attempt == self.number_of(pod):
-            notes.insert(0, self.notes.claim.miss_message)
+        summary = message or f"runs on {pod.node_name}"
+        return decision, "; ".join([summary, *self._remarks_on(pod)])
+
+    def _own_decision_for(self, pod: PodFacts) -> tuple[Decision | None, str]:
+        """Return the decision and its message, if this process chose the Pod's node."""
+        record = self.notes.attempts.record
+        if record is None or record.number != self.number_of(pod):
+            return None, ""
+        decision = record.decision()
+        if decision.node != pod.node_name:
+            return None, ""  # kube-scheduler has bound the Pod to a different node.
+        return decision, record.message
+
+    def _remarks_on(self, pod: PodFacts) -> list[str]:
+        """Return what the condition Placed should mention about a newly placed Pod, besides its node."""
+        remarks = []
         if self.notes.placing.root_is_forbidden:
-            notes.insert(0, "it runs as non-root (runAs: NonRoot), because Pod Security forbids root in its namespace")
-        notes += self.network_notes(pod)
+            remarks.append("it runs as non-root (runAs: NonRoot), because Pod Security forbids root in its namespace")
+        if self.notes.claim.missed_attempt == self.number_of(pod):
+            remarks.append(self.notes.claim.miss_message)
+        remarks += [f"warning: {text}" for text in self.notes.attempts.warnings]
+        remarks += self.network_notes(pod)
         template = self.sandbox.spec.pod_template
         if template is not None and template.spec.get("restartPolicy") is None:
-            notes.append("restartPolicy is Never, because the template sets none")
-        return decision, "; ".join([message or f"runs on {pod.node_name}", *notes])
+            remarks.append("restartPolicy is Never, because the template sets none")
+        return remarks

@@ -48,9 +48,10 @@ def reason(status: SandboxStatus, kind: SandboxCondition) -> str | None:
 
 def test_condition_transition_time_changes_only_when_the_condition_status_changes() -> None:
     ready = SandboxCondition.READY
-    first = statuses.with_condition(SandboxStatus(), ready, False, "Starting", "", stamp=Stamp(1, NOW))
-    same = statuses.with_condition(first, ready, False, "ImagePullFailed", "no such image", stamp=Stamp(2, LATER))
-    other = statuses.with_condition(same, ready, True, "PodReady", "", stamp=Stamp(2, LATER))
+    first = statuses.with_condition(SandboxStatus(), ready, "Starting", "", is_true=False, stamp=Stamp(1, NOW))
+    later = Stamp(2, LATER)
+    same = statuses.with_condition(first, ready, "ImagePullFailed", "no such image", is_true=False, stamp=later)
+    other = statuses.with_condition(same, ready, "PodReady", "", is_true=True, stamp=later)
 
     conditions = [status.condition(ready) for status in (first, same, other)]
     assert [c.last_transition_time if c else None for c in conditions] == [NOW, NOW, LATER]
@@ -59,7 +60,7 @@ def test_condition_transition_time_changes_only_when_the_condition_status_change
 def test_conditions_keep_the_order_that_printer_columns_rely_on() -> None:
     status = SandboxStatus()
     for kind in reversed(SandboxCondition):
-        status = statuses.with_condition(status, kind, True, "Because", "", stamp=Stamp(1, NOW))
+        status = statuses.with_condition(status, kind, "Because", "", is_true=True, stamp=Stamp(1, NOW))
 
     assert [condition.type for condition in status.conditions] == ["Placed", "Finished", "Ready"]
 
@@ -195,12 +196,12 @@ def test_sandbox_on_a_not_ready_node_keeps_its_phase_and_is_reported_as_unreacha
     ],
 )
 def test_waiting_container_sets_the_reason_of_the_ready_condition(waits_for: str, expected: ReadyReason) -> None:
-    status = status_with_pod(a_pod(waiting_reason=waits_for, waiting_message="so the kubelet"))
+    status = status_with_pod(a_pod(waiting_reason=waits_for, waiting_message="the kubelet's message"))
 
     ready = status.condition(SandboxCondition.READY)
     assert ready is not None
     assert ready.reason == expected
-    assert ("so the kubelet" in ready.message) == (waits_for not in {"", "ContainerCreating"})
+    assert ("the kubelet's message" in ready.message) == (waits_for not in {"", "ContainerCreating"})
 
 
 def test_placement_score_in_the_sandbox_status_is_dropped_on_a_new_placement_attempt_or_another_node() -> None:
@@ -315,7 +316,7 @@ def test_sandbox_that_finishes_without_a_pod_gets_the_current_time_as_its_finish
 
 
 @pytest.mark.parametrize(
-    ("pod", "words"),
+    ("pod", "expected"),
     [
         (a_running_pod(phase="Succeeded"), "the program ended with exit code 0"),
         (a_failed_pod(exit_code=3), "exit code 3; Error"),
@@ -327,12 +328,12 @@ def test_sandbox_that_finishes_without_a_pod_gets_the_current_time_as_its_finish
         (a_failed_pod(exit_code=None, exit_reason=""), "the Pod failed"),
     ],
 )
-def test_exit_message_describes_how_the_program_ended(pod: PodFacts, words: str) -> None:
-    assert exit_message(pod) == words
+def test_exit_message_describes_how_the_program_ended(pod: PodFacts, expected: str) -> None:
+    assert exit_message(pod) == expected
 
 
 @pytest.mark.parametrize(
-    ("pod", "words"),
+    ("pod", "expected"),
     [
         (a_failed_pod(deleting=True, disruption="EvictionByEvictionAPI"), "EvictionByEvictionAPI"),
         (a_running_pod(phase="Succeeded", deleting=True), "it was deleted"),
@@ -346,5 +347,5 @@ def test_exit_message_describes_how_the_program_ended(pod: PodFacts, words: str)
         ),
     ],
 )
-def test_message_for_a_lost_pod_names_the_cause_instead_of_the_exit_code(pod: PodFacts, words: str) -> None:
-    assert loss_message(pod) == words
+def test_message_for_a_lost_pod_names_the_cause_instead_of_the_exit_code(pod: PodFacts, expected: str) -> None:
+    assert loss_message(pod) == expected

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.mergepatch import merge_patch, patched
 from sandberth.kube.resources.objects import moment, utc
 from sandberth.kube.resources.sandbox import SandboxStatus
 
@@ -22,25 +22,25 @@ OBJECTS = st.dictionaries(st.sampled_from("abc"), VALUES, max_size=3)
 @pytest.mark.slow
 @given(old=OBJECTS, new=OBJECTS)
 def test_applying_a_merge_patch_turns_the_old_object_into_the_new(old: dict[str, Any], new: dict[str, Any]) -> None:
-    assert statuses.patched(old, statuses.merge_patch(old, new)) == new
+    assert patched(old, merge_patch(old, new)) == new
 
 
 @given(same=OBJECTS)
 def test_merge_patch_of_equal_objects_is_empty(same: dict[str, Any]) -> None:
-    assert statuses.merge_patch(same, same) == {}
+    assert merge_patch(same, same) == {}
 
 
 def test_merge_patch_holds_changed_fields_and_null_for_removed_ones() -> None:
     status = SandboxStatus(pod_ip="10.0.0.1", pod_name="box")
     other = status.model_copy(update={"pod_ip": None, "restarts": 2})
 
-    assert statuses.merge_patch(status.to_api(), other.to_api()) == {"podIP": None, "restarts": 2}
+    assert merge_patch(status.to_api(), other.to_api()) == {"podIP": None, "restarts": 2}
 
 
 def test_applying_a_status_patch_keeps_the_fields_that_the_patch_omits() -> None:
     stored = {"podIP": "10.0.0.1", "ofANewerVersion": {"a": 1}, "placement": {"attempt": 1, "new": True}}
 
-    changed = statuses.patched(stored, {"podIP": None, "placement": {"attempt": 2}})
+    changed = patched(stored, {"podIP": None, "placement": {"attempt": 2}})
 
     assert changed == {"ofANewerVersion": {"a": 1}, "placement": {"attempt": 2, "new": True}}
 
