@@ -12,8 +12,9 @@ from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 
 
 def outcome(spec, pod, fleet=None):
-    spec = a_sandbox(spec).spec
-    return outcome_of(terminal_ending(pod, spec, fleet or a_fleet(), failed_starts=0, is_last_try=False), spec.recovery)
+    parsed = a_sandbox(spec).spec
+    ending = terminal_ending(pod, parsed, fleet or a_fleet(), failed_starts=0, is_last_try=False)
+    return outcome_of(ending, parsed.recovery)
 
 
 UNSTARTED = {"ran": False, "exit_code": None}
@@ -23,12 +24,15 @@ REJECTED = UNSTARTED | {"message": "Pod was rejected: no"}
 @pytest.mark.parametrize(
     ("fields", "cause"),
     [
-        *((REJECTED | {"reason": each}, Cause.REJECTED) for each in ("Evicted", "NodeShutdown", "OfALaterKubelet")),
+        (REJECTED | {"reason": "Evicted"}, Cause.REJECTED),
+        (REJECTED | {"reason": "NodeShutdown"}, Cause.REJECTED),
+        (REJECTED | {"reason": "OfALaterKubelet"}, Cause.REJECTED),
         (REJECTED | {"reason": "SysctlForbidden"}, Cause.START_FAILED),
-        *(
-            ({"reason": each}, Cause.LOST)
-            for each in ("Evicted", "NodeShutdown", "Terminated", "Preempting", "NodeLost")
-        ),
+        ({"reason": "Evicted"}, Cause.LOST),
+        ({"reason": "NodeShutdown"}, Cause.LOST),
+        ({"reason": "Terminated"}, Cause.LOST),
+        ({"reason": "Preempting"}, Cause.LOST),
+        ({"reason": "NodeLost"}, Cause.LOST),
         ({"disruption": "DeletionByTaintManager"}, Cause.LOST),
         ({"exit_code": 137, "exit_reason": "ContainerStatusUnknown"}, Cause.LOST),
         ({"exit_code": 255, "exit_reason": "Unknown"}, Cause.LOST),
@@ -61,7 +65,7 @@ def test_sandbox_that_exceeds_its_own_disk_limit_fails_and_names_the_field(messa
 )
 def test_immediate_exit_in_a_mixed_cluster_names_the_architecture(other, seconds, is_advised):
     fleet = a_fleet(
-        *(a_node(name, labels={"kubernetes.io/arch": arch}) for name, arch in (("a", "arm64"), ("b", other)))
+        a_node("a", labels={"kubernetes.io/arch": "arm64"}), a_node("b", labels={"kubernetes.io/arch": other})
     )
     times = {"started_at": "2030-01-01T00:00:00Z", "finished_at": f"2030-01-01T00:00:0{seconds}Z"}
 

@@ -34,7 +34,8 @@ class EvictionHarness(Harness):
         return dict(self.evictions)
 
     async def start(self, name="box", **spec):
-        uid = self.apply(name, **{"recovery": "Never"} | spec)
+        spec.setdefault("recovery", "Never")
+        uid = self.apply(name, **spec)
         await self.step(uid)
         self.set_pod_status(name, phase="Running")
         await self.step(uid)
@@ -48,7 +49,8 @@ class EvictionHarness(Harness):
 
     def outcome(self, name="box", kind="Finished"):
         status = self.status(name)
-        return status["phase"], next((each["message"] for each in status["conditions"] if each["type"] == kind), "")
+        messages = {each["type"]: each["message"] for each in status["conditions"]}
+        return status["phase"], messages.get(kind, "")
 
 
 @pytest.fixture
@@ -116,7 +118,8 @@ async def test_sandbox_that_runs_the_idle_command_of_an_earlier_release_fails_ev
     await harness.exit_with_0()
 
     phase, message = harness.outcome()
-    assert (phase, "its idle command got SIGTERM" in message) == ("Failed", True)
+    assert phase == "Failed"
+    assert "its idle command got SIGTERM" in message
 
 
 async def test_one_api_request_checks_for_evictions_of_all_pods_that_ended_at_about_the_same_time(harness):
@@ -153,7 +156,7 @@ async def test_request_to_list_eviction_events_is_retried_for_up_to_a_minute_if_
     await harness.exit_with_0(is_evicted=True)
     assert harness.outcome()[0] == "Running"
 
-    harness.now_s = harness.now_s + seconds
+    harness.now_s += seconds
     harness.error = error
     await harness.step(uid)
 

@@ -39,7 +39,9 @@ class Cluster(Harness):
     """Has nodes for one Sandbox each. `events` maps a reason to the UIDs of the Pods with such an Event."""
 
     def __init__(self, nodes="abcde"):
-        super().__init__(a_fleet(*(a_node(name, allocatable=an_allocatable(memory_bytes=GIB)) for name in nodes)))
+        allocatable = an_allocatable(memory_bytes=GIB)
+        small_nodes = [a_node(name, allocatable=allocatable) for name in nodes]
+        super().__init__(a_fleet(*small_nodes))
         self.events = {}
         self.times = 1
         self.lists = 0
@@ -231,7 +233,7 @@ async def test_sandbox_waits_for_a_full_node_instead_of_returning_to_the_one_tha
     assert cluster.status()["nodeName"] == full
 
 
-async def test_sandbox_that_has_failed_once_is_not_spent_on_the_try_of_a_failing_node():
+async def test_sandbox_that_has_failed_once_is_not_used_to_probe_a_failing_node():
     cluster = Cluster("abc")
     fleet = cluster.state.fleet
     fleet.starts.set_failing(fleet.by_name("a").health, ["team"], "broken", cluster.now_s)
@@ -390,7 +392,7 @@ async def test_pod_without_an_address_waits_half_a_minute_if_no_other_node_has_r
     assert cluster.status()["phase"] == "Pending"
 
 
-async def test_first_move_for_a_missing_address_is_free():
+async def test_first_missing_address_does_not_count_as_a_failed_start():
     cluster = Cluster()
     await cluster.start()
 

@@ -24,10 +24,7 @@ async def test_sandbox_that_reaches_its_shutdown_time_before_it_runs_has_failed(
 
     assert harness.status()["phase"] == "Failed"
     # Earlier releases stored the phase Succeeded for a Sandbox that reached its shutdown time before it ran.
-    for stored_phase in (
-        "Failed",
-        "Succeeded",
-    ):
+    for stored_phase in ("Failed", "Succeeded"):
         harness.status()["phase"] = stored_phase
         assert not verdict(harness.sandbox(), Goal.FINISHED, existed=True).is_met
         with pytest.raises(SandboxFailed, match=f"before the program started.*{why}"):
@@ -51,6 +48,22 @@ async def test_sandbox_ttl_is_not_shortened_by_a_node_whose_clock_is_behind():
         harness.now_s += seconds
         await harness.step(uid)
         assert ("delete sandbox" in harness.api.verbs()) == is_deleted
+
+
+async def test_ttl_does_not_delete_a_sandbox_whose_ttl_was_extended_meanwhile():
+    harness = Harness()
+    uid = harness.apply(lifetime={"ttlSecondsAfterFinished": 0})
+    status = {"phase": "Succeeded", "finishedAt": "2020-01-01T00:00:00Z", "nodeName": "node-a"}
+    harness.put_sandbox(harness.sandbox() | {"status": status})
+    stored = harness.sandbox()
+    stored["spec"]["lifetime"] = {"ttlSecondsAfterFinished": 2**31 - 1}
+    stored["metadata"]["resourceVersion"] = harness.api.next_version()
+
+    await harness.step(uid, times=2)
+
+    deletes = [body for verb, body in harness.api.calls if verb == "delete sandbox"]
+    assert len(deletes) == 1, "the reread Sandbox has a longer TTL"
+    assert deletes[0]["resourceVersion"] != int(stored["metadata"]["resourceVersion"])
 
 
 async def test_operator_restart_delays_the_deletion_of_a_finished_sandbox_by_at_most_a_day():

@@ -16,22 +16,25 @@ async def placed(harness, name="box", **pod):
 async def test_placed_message_names_a_prefer_no_schedule_taint_unless_it_is_tolerated():
     harness = Harness(a_fleet(a_node(taints=(Taint("DeletionCandidateOfClusterAutoscaler", "1", "PreferNoSchedule"),))))
 
-    assert "PreferNoSchedule, and no node without one" in (await placed(harness))[1]
-    assert "PreferNoSchedule" not in (await placed(harness, "tolerant", tolerations=[{"operator": "Exists"}]))[1]
+    _, message = await placed(harness)
+    _, message_if_tolerated = await placed(harness, "tolerant", tolerations=[{"operator": "Exists"}])
+
+    assert "PreferNoSchedule, and no node without one" in message
+    assert "PreferNoSchedule" not in message_if_tolerated
 
 
 @pytest.mark.parametrize(
-    ("pod", "words"),
+    ("pod", "expected"),
     [
         ({"nodeSelector": {"a": "b", "example.org/agents": True}}, "[example.org/agents]`; put the value in quotes"),
         ({"containers": [{"name": "a", "image": "b", "resources": {"limits": {"memory": ["1Gi"]}}}]}, "limits[memory]"),
     ],
 )
-async def test_message_of_a_pending_sandbox_names_the_invalid_field(pod, words):
+async def test_message_of_a_pending_sandbox_names_the_invalid_field(pod, expected):
     node, message = await placed(Harness(), **pod)
 
     assert node is None
-    assert words in message
+    assert expected in message
 
 
 async def test_failure_message_names_the_container_that_failed():

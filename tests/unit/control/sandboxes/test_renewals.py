@@ -13,14 +13,17 @@ def until(year):
     return {"shutdownTime": f"{year}-01-01T00:00:00Z", "shutdownPolicy": "Delete"}
 
 
-@pytest.mark.parametrize("state", ["Running", "Succeeded", "waiting", "suspended"])
-async def test_sandbox_with_shutdown_policy_delete_is_deleted_once_at_its_shutdown_time_in_any_phase(state):
+@pytest.mark.parametrize(
+    ("spec", "pod_phase"),
+    [({}, "Running"), ({}, "Succeeded"), ({"resources": TOO_LARGE}, None), ({"suspended": True}, None)],
+    ids=["Running", "Succeeded", "waiting", "suspended"],
+)
+async def test_sandbox_with_shutdown_policy_delete_is_deleted_once_at_its_shutdown_time_in_any_phase(spec, pod_phase):
     harness = Harness()
-    spec = {"waiting": {"resources": TOO_LARGE}, "suspended": {"suspended": True}}.get(state, {})
     uid = harness.apply(lifetime=until(2098), **spec)
     await harness.step(uid)
-    if not spec:
-        harness.set_pod_status(phase=state)
+    if pod_phase is not None:
+        harness.set_pod_status(phase=pod_phase)
     await harness.step(uid, 2)
     assert uid in harness.reconciler.queue._timers
     harness.api.calls.clear()

@@ -31,7 +31,8 @@ def reasons(harness):
 def another_leader(harness):
     """Return a second operator on the same API server whose cache has the Sandbox but not its Pod."""
     other = Harness()
-    other.api = other.state.api = harness.api
+    other.api = harness.api
+    other.state.api = harness.api
     other.state.stores.observe_sandbox(copy.deepcopy(harness.sandbox()))
     return other
 
