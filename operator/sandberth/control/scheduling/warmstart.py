@@ -34,7 +34,7 @@ class Hit:
 
     cached: CachedPool
     pod: PodFacts
-    decision: NodeChoice
+    choice: NodeChoice
     node: Node
     digest: str
     network: Network

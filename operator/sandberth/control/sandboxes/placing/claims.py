@@ -154,9 +154,9 @@ class Claims:
         work.notes.claim.hit = hit
         work.notes.claim.hit_version = work.seen.resource_version
         parameters = state.flags.parameters
-        record = decision_record(hit.decision, number, parameters, work.now)
+        record = decision_record(hit.choice, number, parameters, work.now)
         record = record.model_copy(update={"pool": pool, "pod_uid": hit.pod.uid})
-        why_this_node = placed_message(hit.decision, parameters, requirements, ignored=())
+        why_this_node = placed_message(hit.choice, parameters, requirements, ignored=())
         message = "; ".join([f"warm start from pool {pool}", why_this_node, *work.network_notes(hit.pod)])
         status = statuses.pod_status(
             work.status,
@@ -171,7 +171,7 @@ class Claims:
         await self._writer.write(work, status.model_copy(update={"started_at": work.now}))
         text = "Sandbox %s/%s: attempt %d claims Pod %s."
         LOG.info(text, sandbox.namespace, sandbox.name, number, hit.pod.name, extra=EVERY_ONE)
-        state.metrics.count_decision(parameters.mode, hit.decision)
+        state.metrics.count_decision(parameters.mode, hit.choice)
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
         if not work.notes.pod.start_is_counted:
             state.metrics.count_start(state.now_s() - work.notes.attempts.first_seen_s, warm=True)
