@@ -1,6 +1,7 @@
 """Tracks reads that the API server rejects or fails. If that lasts, the operator is not ready."""
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 import msgspec
 
@@ -11,15 +12,28 @@ _GRACE_SECONDS = 15.0
 BLIND_SECONDS = 30.0  # Tolerate failing reads this long, because a starting API server returns all kinds of errors.
 
 
+class _Rejections(NamedTuple):
+    """Reads of one resource that got a 401 or 403."""
+
+    first_s: float
+    last_message: str
+
+
+class _Failures(NamedTuple):
+    """Consecutive reads of one resource that got an error or a malformed response."""
+
+    first_s: float
+    last_s: float
+    last_message: str
+
+
 class Access:
     """Tracks the resources whose reads are rejected. Any response other than 401 or 403 clears a rejection."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        # For each resource: the time of the first rejected read, and the latest error message.
-        self._rejected: dict[str, tuple[float, str]] = {}
-        # For each resource: the times of the first and last consecutive failure, and the latest error message.
-        self._failing: dict[str, tuple[float, float, str]] = {}
+        self._rejected: dict[str, _Rejections] = {}
+        self._failing: dict[str, _Failures] = {}
 
     @property
     def is_refused(self) -> bool:
@@ -32,23 +46,34 @@ class Access:
 
     def record_failure(self, what: str, error: Exception) -> None:
         """Record a failed read. A missing response does not clear an earlier rejection."""
-        first_s, _, _ = self._failing.pop(what, (self._now_s(), 0.0, ""))
-        if not isinstance(error, Unreachable) or isinstance(error.__cause__, msgspec.MsgspecError):
-            self._failing[what] = first_s, self._now_s(), str(error)
-        if not isinstance(error, ApiError):
-            return
-        if error.status not in {401, 403}:
-            self._rejected.pop(what, None)
-            return
-        since, _ = self._rejected.get(what, (self._now_s(), ""))
-        self._rejected[what] = since, str(error)
+        self._update_failures(what, error)
+        if isinstance(error, ApiError):
+            self._update_rejections(what, error)
 
     def problem(self) -> str | None:
         """Describe a read that has long been rejected or failing, or return None."""
-        for what, (since, message) in self._rejected.items():
-            if self._now_s() - since >= _GRACE_SECONDS:
-                return f"reading {what} is rejected: {message}"
-        for what, (first_s, last_s, message) in self._failing.items():
-            if last_s - first_s > BLIND_SECONDS:
-                return f"{what} cannot be read: {message}"
+        for what, rejections in self._rejected.items():
+            if self._now_s() - rejections.first_s >= _GRACE_SECONDS:
+                return f"reading {what} is rejected: {rejections.last_message}"
+        for what, failures in self._failing.items():
+            if failures.last_s - failures.first_s > BLIND_SECONDS:
+                return f"{what} cannot be read: {failures.last_message}"
         return None
+
+    def _update_failures(self, what: str, error: Exception) -> None:
+        first_s = self._now_s()
+        if (earlier := self._failing.pop(what, None)) is not None:
+            first_s = earlier.first_s
+        is_malformed = isinstance(error.__cause__, msgspec.MsgspecError)
+        if isinstance(error, Unreachable) and not is_malformed:
+            return  # An unreachable API server says nothing about this replica, so the count starts again.
+        self._failing[what] = _Failures(first_s, self._now_s(), str(error))
+
+    def _update_rejections(self, what: str, error: ApiError) -> None:
+        if error.status not in {401, 403}:
+            self._rejected.pop(what, None)
+            return
+        first_s = self._now_s()
+        if (earlier := self._rejected.get(what)) is not None:
+            first_s = earlier.first_s
+        self._rejected[what] = _Rejections(first_s, str(error))

@@ -22,7 +22,6 @@ def allocation_of(pod: PodFacts, *, is_old: bool = False) -> PodAllocation:
 
     An unbound Pod of a Sandbox counts on the node that it is pinned to.
     """
-    own = pod.attempt_id is not None
     return PodAllocation(
         pod_uid=pod.uid,
         attempt_id=pod.attempt_id,
@@ -31,7 +30,7 @@ def allocation_of(pod: PodFacts, *, is_old: bool = False) -> PodAllocation:
         # has lost its attempt ID label. Any other Pod counts with its resource requests.
         nominal=pod.nominal,
         requests=pod.requests,
-        starting=own and pod.phase == "Pending",
+        starting=pod.attempt_id is not None and pod.phase == "Pending",
         by_extender=pod.by_extender,
         is_old=is_old,
         namespace=pod.namespace,
@@ -42,14 +41,21 @@ def nomination_of(pod: PodFacts | None) -> PodAllocation | None:
     """Return an allocation that keeps the room which kube-scheduler is freeing for a Sandbox's Pod, if there is any."""
     if pod is None or not pod.nominated_node or pod.terminal or pod.deleting:
         return None
-    return PodAllocation(f"nomination of {pod.uid}", None, pod.nominated_node, pod.nominal, pod.requests)
+    return PodAllocation(
+        pod_uid=f"nomination of {pod.uid}",
+        attempt_id=None,
+        node_name=pod.nominated_node,
+        nominal=pod.nominal,
+        requests=pod.requests,
+    )
 
 
 def image_use_of(pod: PodFacts | None) -> ImageUse | None:
     """Return what a Pod shows about the images on its node, or None if it shows nothing."""
     if pod is None or not pod.bound:
         return None
-    if pod.phase in {"Running", "Succeeded"} or (pod.ran and len(pod.images) == 1):
+    ran_its_only_image = pod.ran and len(pod.images) == 1
+    if pod.phase in {"Running", "Succeeded"} or ran_its_only_image:
         presence = Presence.PRESENT
     elif pod.waiting_reason in _PULL_FAILURES:
         presence = Presence.ABSENT
@@ -86,9 +92,9 @@ def report_of(history: str, report: StoredReport) -> Report:
 
 
 def _resources(field: str, amounts: Amounts) -> Resources:
-    return Resources(
-        _amount(cpu_millicores, f"{field}.cpu", amounts.cpu), _amount(whole_bytes, f"{field}.memory", amounts.memory)
-    )
+    cpu = _amount(cpu_millicores, f"{field}.cpu", amounts.cpu)
+    memory = _amount(whole_bytes, f"{field}.memory", amounts.memory)
+    return Resources(cpu, memory)
 
 
 def _amount(parse: Callable[[str], int], field: str, text: str) -> int:
@@ -96,8 +102,10 @@ def _amount(parse: Callable[[str], int], field: str, text: str) -> int:
         amount = parse(text)
     except QuantityError as error:
         raise ValueError(f"status.report.{field}: {error}") from error
-    if not 0 <= amount <= MAX_AMOUNT:
-        raise ValueError(f"status.report.{field}: {text!r} is {'below zero' if amount < 0 else 'more than 2^63 - 1'}")
+    if amount < 0:
+        raise ValueError(f"status.report.{field}: {text!r} is below zero")
+    if amount > MAX_AMOUNT:
+        raise ValueError(f"status.report.{field}: {text!r} is more than 2^63 - 1")
     return amount
 
 

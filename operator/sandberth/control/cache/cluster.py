@@ -60,8 +60,11 @@ class State:
 
     async def read_namespace(self, name: str) -> None:
         """Read a namespace into the cache. Raises ApiError or Unreachable."""
-        if (found := await self.api.get(namespace_path(name))) is not None:
-            self.networks.namespaces.observe(decode_namespace(msgspec.json.encode(found)), in_stream=False)
+        body = await self.api.get(namespace_path(name))
+        if body is None:
+            return
+        namespace = decode_namespace(msgspec.json.encode(body))
+        self.networks.namespaces.observe(namespace, in_stream=False)
 
     @contextmanager
     def suppress_requeue(self, uid: str) -> Iterator[None]:
@@ -83,5 +86,8 @@ class State:
         return Request(self.fleet, requirements, self.flags.parameters, self.rng, self.now_s(), excluded, offer=offer)
 
     def pod_of(self, uid: str) -> PodFacts | None:
-        pods = (self.stores.pods.get(pod_uid) for pod_uid in self.pods_of.get(uid, ()))
-        return next((pod for pod in pods if pod is not None), None)
+        """Return a cached Pod of the Sandbox with this UID, if it has one."""
+        for pod_uid in self.pods_of.get(uid, ()):
+            if (pod := self.stores.pods.get(pod_uid)) is not None:
+                return pod
+        return None

@@ -101,33 +101,42 @@ class EventHandlers:
         """
         self._judges_health = True
         fleet = self._state.fleet
-        for uid in fleet.starts.review(self._state.now_s()) & fleet.nodes.keys():
+        changed_uids = fleet.starts.review(self._state.now_s())
+        for uid in changed_uids & fleet.nodes.keys():
+            change = NodeChange(fleet.nodes[uid], is_new=False, readiness_changed=False)
             for subscriber in self._subscribers:
-                subscriber.handle_node_change(NodeChange(fleet.nodes[uid], is_new=False, readiness_changed=False))
+                subscriber.handle_node_change(change)
 
     # --- Nodes and NodeCapacities ---
 
     def apply_node(self, old: NodeObject | None, new: NodeObject | None) -> None:
+        if new is not None:
+            self._observe_node(new)
+        elif old is not None:
+            self._forget_node(old)
+
+    def _observe_node(self, node: NodeObject) -> None:
         fleet = self._state.fleet
-        if new is None:
-            if old is not None:
-                self._strand_pods_on(old.metadata.name)
-                fleet.forget_node(old.metadata.uid)
-                self._rejected.pop(old.metadata.uid, None)
-                for subscriber in self._subscribers:
-                    subscriber.handle_node_deletion(old)
-            return
-        facts = node_facts(new)
+        facts = node_facts(node)
         known = fleet.nodes.get(facts.uid)
+        is_new = known is None
         was_ready = known is not None and known.facts.ready
         has_changed = fleet.observe_node(facts)
-        fleet.images.set_listed(facts.name, new.status.image_sizes, is_unpacked=new.status.lists_unpacked_sizes)
+        fleet.images.set_listed(facts.name, node.status.image_sizes, is_unpacked=node.status.lists_unpacked_sizes)
         if not has_changed:
             return
-        if known is None:
+        if is_new:
             self.apply_capacity(self._state.stores.capacities.by_name("", facts.name))
+        change = NodeChange(fleet.nodes[facts.uid], is_new=is_new, readiness_changed=was_ready != facts.ready)
         for subscriber in self._subscribers:
-            subscriber.handle_node_change(NodeChange(fleet.nodes[facts.uid], known is None, was_ready != facts.ready))
+            subscriber.handle_node_change(change)
+
+    def _forget_node(self, node: NodeObject) -> None:
+        self._strand_pods_on(node.metadata.name)
+        self._state.fleet.forget_node(node.metadata.uid)
+        self._rejected.pop(node.metadata.uid, None)
+        for subscriber in self._subscribers:
+            subscriber.handle_node_deletion(node)
 
     def apply_capacity(self, capacity: NodeCapacity | None) -> None:
         """Apply a NodeCapacity's settings and latest report to its node."""
@@ -141,15 +150,18 @@ class EventHandlers:
         status = capacity.status
         settings = NodeSettings(spec.overcommit_percent, spec.max_sandboxes, spec.max_starting, spec.unschedulable)
         settings_changed = fleet.set_settings(node.facts.uid, settings)
-        last = node.account.report
+        previous_report = node.account.report
         if status.report is not None:
             self._process_report(capacity, status.report, node)
         if not self._judges_health:
-            self._follow_health(node, None if status.view is None else status.view.failing_starts)
-        has_new_report = node.account.report is not last
-        view_is_due = status.view is None or (has_new_report and last is None)
+            failing = None if status.view is None else status.view.failing_starts
+            self._follow_health(node, failing)
+        has_new_report = node.account.report is not previous_report
+        is_first_report = has_new_report and previous_report is None
+        view_is_due = status.view is None or is_first_report
+        change = CapacityChange(node, settings_changed, view_is_due, has_new_report)
         for subscriber in self._subscribers:
-            subscriber.handle_capacity_change(CapacityChange(node, settings_changed, view_is_due, has_new_report))
+            subscriber.handle_capacity_change(change)
 
     def _follow_health(self, node: FleetNode, failing: FailingStarts | None) -> None:
         starts = self._state.fleet.starts
@@ -167,33 +179,35 @@ class EventHandlers:
     def _process_report(self, capacity: NodeCapacity, report: StoredReport, node: FleetNode) -> None:
         uid = node.facts.uid
         last = node.account.report
-        is_applied = last is not None and (last.history, last.version) == (capacity.uid, report.version)
-        if is_applied or self._rejected.get(uid) == (capacity.uid, report):
+        if last is not None and last.history == capacity.uid and last.version == report.version:
+            return
+        if self._rejected.get(uid) == (capacity.uid, report):
             return
         outcome = self._apply_report(capacity, report, node)
         self._state.metrics.reports.labels(outcome).inc()
         if outcome == "taken":
             self._rejected.pop(uid, None)
         else:
-            self._rejected[uid] = capacity.uid, report
+            self._rejected[uid] = (capacity.uid, report)
 
     def _apply_report(self, capacity: NodeCapacity, report: StoredReport, node: FleetNode) -> str:
         """Apply a node's report, and return the outcome label for `sandberth_reports_total`."""
         if report.node_uid != node.facts.uid:
             return "other-node"
-        zombies = node.account.zombies
+        zombies_before = node.account.zombies
         try:
-            taken = self._state.fleet.accept_report(report_of(capacity.uid, report), self._seen_s(report))
+            parsed = report_of(capacity.uid, report)
+            is_accepted = self._state.fleet.accept_report(parsed, self._seen_s(report))
         except ValueError as error:
             LOG.warning("The report of NodeCapacity %s cannot be read: %s; keeping the last one", capacity.name, error)
             return "unreadable"
-        if node.account.zombies > zombies:
+        if node.account.zombies > zombies_before:
             LOG.warning(
                 "Node %s still runs %d sandboxes whose Pods are gone, as after a force-delete.",
                 capacity.name,
                 node.account.zombies,
             )
-        return "taken" if taken else "outdated"
+        return "taken" if is_accepted else "outdated"
 
     # --- Pods and their Sandboxes ---
 
@@ -203,8 +217,12 @@ class EventHandlers:
         The API server accepts any owner reference, and the garbage collector removes such a Pod only later.
         """
         pod = decode_pod(content)
-        owner = None if pod.owner_uid is None else self._state.stores.sandboxes.get(pod.owner_uid)
-        return pod if owner is None else _disown_if_in_other_namespace(pod, owner)
+        if pod.owner_uid is None:
+            return pod
+        owner = self._state.stores.sandboxes.get(pod.owner_uid)
+        if owner is None:
+            return pod
+        return _disown_if_in_other_namespace(pod, owner)
 
     def apply_sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         """Disown Pods that name a new Sandbox as owner from another namespace. Pods can be cached before it."""
@@ -219,35 +237,44 @@ class EventHandlers:
     def apply_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         """Apply a Pod change to the ledger and to the indexes of Pods and images."""
         pod = new or old
-        ledger = self._state.ledger
         if pod is None:
             return
+        ledger = self._state.ledger
         if lost_its_owner(old, pod):
-            self._index(old, present=False)
+            self._unlink_from_owner(old)
             ledger.pod_ended(old.uid, old.attempt_id, old.node_name)
-        elif old is not None and old.warm is not None and pod.warm is None and pod.node_name:
-            # The warm Pod has left its pool, because a Sandbox claimed it or its owner reference was removed.
+        elif _left_its_pool(old, pod) and pod.node_name:
             ledger.pod_claimed(allocation_of(pod))
-        self._index(pod, present=new is not None)
-        if new is None or new.terminal:
-            ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
-        elif pod.node_name:
-            ledger.pod_observed(allocation_of(pod, is_old=old is None and self._has_long_been_in_use(pod)))
-        # This unbound Pod does not belong to a Sandbox and may have lost its `nominatedNodeName`, so release the
-        # capacity that was counted for it on the nominated node.
-        elif old is not None and old.owner_uid is None:
-            ledger.pod_ended(old.uid, None, old.node_name)
-        if pod.nominated_node or (old is not None and old.nominated_node):
+        if new is None:
+            self._unlink_from_owner(pod)
+        else:
+            self._link_to_owner(pod)
+        self._apply_allocation(old, new, pod)
+        was_nominated = old is not None and bool(old.nominated_node)
+        if pod.nominated_node or was_nominated:
             self._apply_nomination(old, new)
         self._apply_evidence(old, new, pod)
         ledger.pods_passed(self._state.stores.pods.resource_version)
         self._state.warm.apply_pod(old, new)
 
+    def _apply_allocation(self, old: PodFacts | None, new: PodFacts | None, pod: PodFacts) -> None:
+        ledger = self._state.ledger
+        if new is None or new.terminal:
+            ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
+        elif pod.node_name:
+            is_old = old is None and self._has_long_been_in_use(pod)
+            ledger.pod_observed(allocation_of(pod, is_old=is_old))
+        elif old is not None and old.owner_uid is None:
+            # This unbound Pod does not belong to a Sandbox and may have lost its `nominatedNodeName`, so release the
+            # capacity that was counted for it on the nominated node.
+            ledger.pod_ended(old.uid, None, old.node_name)
+
     def _has_long_been_in_use(self, pod: PodFacts) -> bool:
         since = moment(pod.started_at if pod.claimed is None else pod.claimed.at)
         if since is None:
             return False
-        return self._state.wall_s() - since.timestamp() > YOUNG_SECONDS + DEFAULT_INTERVAL_SECONDS
+        age_seconds = self._state.wall_s() - since.timestamp()
+        return age_seconds > YOUNG_SECONDS + DEFAULT_INTERVAL_SECONDS
 
     def _apply_nomination(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if (nomination := nomination_of(new)) is not None:
@@ -258,25 +285,35 @@ class EventHandlers:
     def _apply_evidence(self, old: PodFacts | None, new: PodFacts | None, pod: PodFacts) -> None:
         """Record what a Pod shows about its node: which images it has, and whether it can start Pods."""
         node = self._state.fleet.by_name(pod.node_name)
-        if old is None and node is not None and pod.node_uid not in {"", node.facts.uid}:
+        is_on_replaced_node = node is not None and pod.node_uid not in {"", node.facts.uid}
+        if old is None and is_on_replaced_node:
             self._stranded.add(pod.uid)
         if pod.uid in self._stranded:
             if new is None:
                 self._stranded.remove(pod.uid)
             return
         self._apply_images(old, new)
-        # Only a change counts, because the first list also shows what happened long ago. A Pod on the host's network
-        # proves little, because it starts without the network plugin.
-        if old is None or new is None or node is None or old.main_ran or new.deleting or not new.start_hash:
+        # Only a change counts, because the first list also shows what happened long ago.
+        if old is not None and new is not None and node is not None:
+            self._count_start_or_failure(old, new, node)
+
+    def _count_start_or_failure(self, old: PodFacts, new: PodFacts, node: FleetNode) -> None:
+        if old.main_ran or new.deleting:
             return
+        if not new.start_hash:
+            return  # A Pod on the host's network proves little, because it starts without the network plugin.
         starts = self._state.fleet.starts
-        start = start_of(new)
+        if not new.start_failure:
+            if new.main_ran:
+                starts.count_start(node.health, start_of(new), self._state.now_s())
+            return
+        if old.start_failure:
+            return
         # nodes/stuckpods.py counts missing addresses, and no node is to blame for its architecture.
-        if new.start_failure and not (old.start_failure or new.lacks_network or NO_PLATFORM.search(new.start_failure)):
-            now_s = self._state.now_s()
-            starts.count_failure(node.health, start, new.start_failure, now_s, blames_node=new.lacks_disk)
-        elif new.main_ran and not new.start_failure:
-            starts.count_start(node.health, start, self._state.now_s())
+        if new.lacks_network or NO_PLATFORM.search(new.start_failure):
+            return
+        now_s = self._state.now_s()
+        starts.count_failure(node.health, start_of(new), new.start_failure, now_s, blames_node=new.lacks_disk)
 
     def _apply_images(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if old is not None and old.terminal:
@@ -285,33 +322,38 @@ class EventHandlers:
         now_s = self._state.now_s()
         before = image_use_of(old)
         after = image_use_of(new)
-        if before == after and not (new is not None and new.terminal):
+        has_ended = new is not None and new.terminal
+        if before == after and not has_ended:
             return  # Most changes of a Pod say nothing new about its images.
         if after is not None:
             images.add_pod(after)
         if before is not None:
             images.remove_pod(before, now_s)
-        if after is not None and new is not None and new.terminal:
+        if after is not None and has_ended:
             images.remove_pod(after, now_s)
 
-    def _index(self, pod: PodFacts, *, present: bool) -> None:
-        owner = pod.owner_uid
+    def _link_to_owner(self, pod: PodFacts) -> None:
+        if pod.owner_uid is not None:
+            self._state.pods_of.setdefault(pod.owner_uid, set()).add(pod.uid)
+
+    def _unlink_from_owner(self, pod: PodFacts) -> None:
         pods_of = self._state.pods_of
-        if owner is None:
+        if pod.owner_uid is None or pod.owner_uid not in pods_of:
             return
-        if present:
-            pods_of.setdefault(owner, set()).add(pod.uid)
-            return
-        siblings = pods_of.get(owner)
-        if siblings is not None:
-            siblings.discard(pod.uid)
-            if not siblings:
-                del pods_of[owner]
+        pod_uids = pods_of[pod.owner_uid]
+        pod_uids.discard(pod.uid)
+        if not pod_uids:
+            del pods_of[pod.owner_uid]
 
 
 def lost_its_owner(old: PodFacts | None, pod: PodFacts) -> TypeGuard[PodFacts]:
     """Return whether a Pod is no longer owned by its Sandbox (`kubectl delete --cascade=orphan`)."""
     return old is not None and old.owner_uid is not None and pod.owner_uid != old.owner_uid
+
+
+def _left_its_pool(old: PodFacts | None, pod: PodFacts) -> bool:
+    """Return whether a Sandbox has claimed a warm Pod, or the Pod's owner reference was removed."""
+    return old is not None and old.warm is not None and pod.warm is None
 
 
 def _disown_if_in_other_namespace(pod: PodFacts, owner: CachedSandbox) -> PodFacts:

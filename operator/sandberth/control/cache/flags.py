@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import kopf
 
@@ -26,9 +26,17 @@ from sandberth.kube.api.paths import configmap_path
 
 LOG = logging.getLogger(__name__)
 _UNKNOWN_FLAG = "UnknownFlag"
-_UNKNOWN_SHOWN = 5
+_MAX_UNKNOWN_KEYS_SHOWN = 5
 # The Event rate limit is high, so that whoever edits the ConfigMap gets an Event for every problem.
 _EVENT_BURST = 1_000
+
+
+class _Warning(NamedTuple):
+    """Something about the ConfigMap that is logged, counted and recorded as an Event."""
+
+    reason: str
+    key: str
+    message: str
 
 
 class FlagSource:
@@ -62,7 +70,8 @@ class FlagSource:
         api = self._state.api
         namespace = self._state.settings.namespace
         body = await api.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
-        self.installed_lines = self.installed_lines or await read_installed_flags(api.client, namespace, body)
+        if not self.installed_lines:
+            self.installed_lines = await read_installed_flags(api.client, namespace, body)
         # If the watch delivered the ConfigMap during this read, a "not found" response is outdated and is ignored.
         if body is not None or self.version == version:
             self.observe(body)
@@ -72,7 +81,7 @@ class FlagSource:
         """Apply the ConfigMap, or None if it does not exist. Older versions are ignored."""
         if body is not None:
             metadata = body["metadata"]
-            if metadata["name"] != names.FLAGS_CONFIGMAP or metadata["namespace"] != self._state.settings.namespace:
+            if not self._is_flags_configmap(metadata):
                 return
             version = int(metadata["resourceVersion"])
             if version <= self.version:
@@ -96,49 +105,37 @@ class FlagSource:
         """Reset all flags to their installed values or defaults, unless a newer ConfigMap was already applied."""
         metadata = body["metadata"]
         version = int(metadata["resourceVersion"])
-        if metadata["name"] != names.FLAGS_CONFIGMAP or metadata["namespace"] != self._state.settings.namespace:
+        if not self._is_flags_configmap(metadata):
             return
         if version >= self.version:
             self.version = version
             self.observe(None)
 
+    def _is_flags_configmap(self, metadata: Mapping[str, Any]) -> bool:
+        namespace = self._state.settings.namespace
+        return bool(metadata["name"] == names.FLAGS_CONFIGMAP and metadata["namespace"] == namespace)
+
     def _report_problems(self, body: Mapping[str, Any] | None, reading: Reading) -> None:
-        in_force = reading.flags.by_key()
-        problems = [
-            (names.INVALID_FLAG, problem.key, problem.event_message(in_force[problem.key]))
-            for problem in reading.problems
-        ]
-        problems += [
-            ("FlagInPercent", problem.key, problem.claim)
-            for problem in reading.problems
-            if problem.meant_percent is not None
-        ]
-        if reading.unknown:
-            shown = ", ".join(short(key) + suggestion(key) for key in reading.unknown[:_UNKNOWN_SHOWN])
-            more = len(reading.unknown) - _UNKNOWN_SHOWN
-            text = f"{shown} and {more} more" if more > 0 else shown
-            problems.append((_UNKNOWN_FLAG, "", f"unknown flags are ignored: {text}"))
-        self._state.ignored_flags = tuple(message for _, _, message in problems)
-        problems += [
-            ("FlagReturnedToDefault", key, f"{key} is not set any more and is back at {reading.flags.by_key()[key]}")
-            for key in reading.returned
-        ]
-        if reading.warning:
-            problems.append((names.LOW_OVERCOMMIT, OVERCOMMIT, reading.warning))
-        reported = frozenset((reason, message) for reason, _, message in problems)
-        for reason, key, message in problems:
-            if (reason, message) in self._reported:
-                continue
-            LOG.warning("ConfigMap %s: %s", names.FLAGS_CONFIGMAP, message)
-            self._state.metrics.flag_problems.labels(key if key in KEYS else "other", reason).inc()
-            # The Event's name depends on the ConfigMap's version and the message, so two replicas create the same Event
-            # and not one each.
-            case = f"{self.version} {message}"
-            state = self._state
-            state.events.record(
-                state.metrics, state.now_s(), self._about(body), reason, message, case=case, burst=_EVENT_BURST
-            )
-        self._reported = reported
+        ignored = _warnings_about_ignored_keys(reading)
+        self._state.ignored_flags = tuple(warning.message for warning in ignored)
+        warnings = ignored + _warnings_about_values_in_force(reading)
+        for warning in warnings:
+            if (warning.reason, warning.message) not in self._reported:
+                self._report(body, warning)
+        self._reported = frozenset((warning.reason, warning.message) for warning in warnings)
+
+    def _report(self, body: Mapping[str, Any] | None, warning: _Warning) -> None:
+        state = self._state
+        reason, key, message = warning
+        LOG.warning("ConfigMap %s: %s", names.FLAGS_CONFIGMAP, message)
+        key_label = key if key in KEYS else "other"
+        state.metrics.flag_problems.labels(key_label, reason).inc()
+        # The Event's name depends on the ConfigMap's version and the message, so two replicas create the same Event
+        # and not one each.
+        case = f"{self.version} {message}"
+        state.events.record(
+            state.metrics, state.now_s(), self._about(body), reason, message, case=case, burst=_EVENT_BURST
+        )
 
     def _about(self, body: Mapping[str, Any] | None) -> About:
         uid = "" if body is None else body["metadata"]["uid"]
@@ -148,3 +145,34 @@ class FlagSource:
         self._state.metrics.flag.clear()
         for key, value in flags.by_key().items():
             self._state.metrics.flag.labels(key, value).set(1)
+
+
+def _warnings_about_ignored_keys(reading: Reading) -> list[_Warning]:
+    in_force = reading.flags.by_key()
+    warnings: list[_Warning] = []
+    for problem in reading.problems:
+        message = problem.event_message(in_force[problem.key])
+        warnings.append(_Warning(names.INVALID_FLAG, problem.key, message))
+    warnings += [
+        _Warning("FlagInPercent", problem.key, problem.claim)
+        for problem in reading.problems
+        if problem.meant_percent is not None
+    ]
+    if reading.unknown:
+        keys = ", ".join(short(key) + suggestion(key) for key in reading.unknown[:_MAX_UNKNOWN_KEYS_SHOWN])
+        omitted = len(reading.unknown) - _MAX_UNKNOWN_KEYS_SHOWN
+        if omitted > 0:
+            keys += f" and {omitted} more"
+        warnings.append(_Warning(_UNKNOWN_FLAG, key="", message=f"unknown flags are ignored: {keys}"))
+    return warnings
+
+
+def _warnings_about_values_in_force(reading: Reading) -> list[_Warning]:
+    in_force = reading.flags.by_key()
+    warnings = [
+        _Warning("FlagReturnedToDefault", key, f"{key} is not set any more and is back at {in_force[key]}")
+        for key in reading.returned
+    ]
+    if reading.warning:
+        warnings.append(_Warning(names.LOW_OVERCOMMIT, OVERCOMMIT, reading.warning))
+    return warnings

@@ -51,19 +51,29 @@ async def _publish(state: State, source: FlagSource) -> bool:
     status = await read_optional_configmap(state.api.client, namespace, names.FLAGS_STATUS_CONFIGMAP)
     if status is None:
         return False
-    flags = source.configmap
-    if flags is not None and source.installed_lines and INSTALLED_ANNOTATION not in annotations_of(flags):
-        annotations = {INSTALLED_ANNOTATION: source.installed_lines, **_EXPLANATION}
-        source.observe(await state.api.patch_configmap(flags, annotations))
+    await _restore_installed_annotation(state, source)
     values = state.flags.by_key()
     published = status.get("data") or {}
     version = "" if source.configmap is None else source.configmap["metadata"]["resourceVersion"]
-    wanted = {
+    annotations = {
         names.OBSERVED_VERSION_ANNOTATION: version,
         names.IGNORED_FLAGS_ANNOTATION: "\n".join(state.ignored_flags) or None,
     }
-    is_annotated = all(annotations_of(status).get(key) == value for key, value in wanted.items())
+    is_annotated = all(annotations_of(status).get(key) == value for key, value in annotations.items())
     if published != values or not is_annotated:
-        data = dict.fromkeys(published) | values
-        await state.api.patch_configmap(status, wanted, data)
+        # In a merge patch, None deletes a key.
+        removals = {key: None for key in published if key not in values}
+        data = {**removals, **values}
+        await state.api.patch_configmap(status, annotations, data)
     return True
+
+
+async def _restore_installed_annotation(state: State, source: FlagSource) -> None:
+    configmap = source.configmap
+    if configmap is None or not source.installed_lines:
+        return
+    if INSTALLED_ANNOTATION in annotations_of(configmap):
+        return
+    annotations = {INSTALLED_ANNOTATION: source.installed_lines, **_EXPLANATION}
+    patched = await state.api.patch_configmap(configmap, annotations)
+    source.observe(patched)

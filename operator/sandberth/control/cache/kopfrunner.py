@@ -23,15 +23,15 @@ from sandberth.kube.api.retries import pause_seconds
 
 # A watch that is silent this long counts as dead. The server sends a bookmark about once a minute.
 IDLE_SECONDS = 70.0
-_ENDING_SECONDS = 1.0
-_ENDING_ROUNDS = 10
+_CANCEL_TIMEOUT_SECONDS = 1.0
+_MAX_CANCEL_ROUNDS = 10
 # kopf stops if a new login has already expired, as it can seem to if this machine's clock is ahead.
 _MIN_LOGIN_SECONDS = 10.0
 _MAX_LOGIN_SECONDS = 365 * 86_400.0
 
 
-class _Endless:
-    """Endless retry delays, because kopf exits when they run out."""
+class _EndlessBackoffs:
+    """kopf exits when its retry delays run out, so these never do."""
 
     def __iter__(self) -> Iterator[float]:
         rng = random.Random()
@@ -94,7 +94,7 @@ def settings_for(settings: Settings) -> kopf.OperatorSettings:
         f"metadata.namespace={settings.namespace},metadata.name={names.FLAGS_CONFIGMAP}"
     )
     result.networking.request_timeout = 30
-    result.networking.error_backoffs = _Endless()
+    result.networking.error_backoffs = _EndlessBackoffs()
     # By default kopf kills the process some time after it stops, but the operator restarts kopf and keeps running.
     result.process.ultimate_exiting_timeout = None
     return result
@@ -127,13 +127,13 @@ async def run(
         # After a 401 or the expiration, kopf closes the HTTP session and calls this handler again. The 401 alone is not
         # enough, because a proxy may reject an expired client certificate in the TLS handshake.
         nonlocal login
-        login = await (asyncio.to_thread(access.renewed, login) if login else asyncio.to_thread(access.login))
-        now = time.time()
-        until = min(max(login.renew_at, now + _MIN_LOGIN_SECONDS), now + _MAX_LOGIN_SECONDS)
+        if login is None:
+            login = await asyncio.to_thread(access.login)
+        else:
+            login = await asyncio.to_thread(access.renewed, login)
+        expiration = _expiration_of(login)
         session = session_for(access, login, watches)
-        return kopf.AiohttpSession(
-            server=access.server, aiohttp_session=session, expiration=datetime.fromtimestamp(until, UTC)
-        )
+        return kopf.AiohttpSession(server=access.server, aiohttp_session=session, expiration=expiration)
 
     tasks = await kopf.spawn_tasks(
         registry=registry,
@@ -146,7 +146,8 @@ async def run(
     )
     started()
     # `kopf.run_tasks` is not used, because it cancels every task of the event loop when kopf stops.
-    tasks = [*tasks, asyncio.create_task((stop or asyncio.Event()).wait())]
+    stop = stop or asyncio.Event()
+    tasks = [*tasks, asyncio.create_task(stop.wait())]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:
@@ -156,11 +157,21 @@ async def run(
         await asyncio.wait(tasks)
     for task in done:
         if not task.cancelled():
-            task.result()
+            task.result()  # Raises the error that stopped kopf.
+
+
+def _expiration_of(login: Login) -> datetime:
+    now_s = time.time()
+    expires_s = max(login.renew_at, now_s + _MIN_LOGIN_SECONDS)
+    expires_s = min(expires_s, now_s + _MAX_LOGIN_SECONDS)
+    return datetime.fromtimestamp(expires_s, UTC)
 
 
 async def _cancel_watches(tasks: Collection[asyncio.Task[Any]]) -> None:
     """Cancel kopf's watches repeatedly, because a watch may mistake a cancellation for a lost connection."""
-    for _ in range(_ENDING_ROUNDS):
-        if running := [task for task in tasks if task.cancel()]:
-            await asyncio.wait(running, timeout=_ENDING_SECONDS)
+    for _ in range(_MAX_CANCEL_ROUNDS):
+        for task in tasks:
+            task.cancel()
+        running = [task for task in tasks if not task.done()]
+        if running:
+            await asyncio.wait(running, timeout=_CANCEL_TIMEOUT_SECONDS)

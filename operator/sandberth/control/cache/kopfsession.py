@@ -15,7 +15,7 @@ from sandberth.kube import names
 from sandberth.kube.api.kubeconfig import ClusterAccess, Login
 from sandberth.kube.api.logins import COMMON_HEADERS
 
-_MIN_WATCH_SECONDS = 0.2
+_MIN_WATCH_INTERVAL_SECONDS = 0.2
 
 
 class Watches:
@@ -35,24 +35,34 @@ class Watches:
     async def __call__(self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
         if task := asyncio.current_task():
             self.tasks.add(task)
+        if "watch" in request.url.query:
+            await self._before_watch(request.url.name)
+        else:
+            self._before_list(request)
+        return await send(request)
+
+    def _before_list(self, request: aiohttp.ClientRequest) -> None:
         resource = request.url.name
-        if "watch" not in request.url.query:
-            if version := self._cached_versions.pop(resource, None):
-                request.url = _empty_list(request.url, version)
-            else:
-                self._listing.add(resource)
-            return await send(request)
+        if version := self._cached_versions.pop(resource, None):
+            request.url = _empty_list(request.url, version)
+        else:
+            self._listing.add(resource)
+
+    async def _before_watch(self, resource: str) -> None:
         if resource in self._listing:  # kopf watches as soon as it has the last page.
             self._listing.remove(resource)
             self._listed(resource)
         # kopf reconnects without a pause, which would be a hot loop if every watch is closed at once.
-        await asyncio.sleep(self._opened_s.get(resource, -inf) + _MIN_WATCH_SECONDS - time.monotonic())
+        not_before_s = self._opened_s.get(resource, -inf) + _MIN_WATCH_INTERVAL_SECONDS
+        await asyncio.sleep(not_before_s - time.monotonic())
         self._opened_s[resource] = time.monotonic()
-        return await send(request)
 
 
 def _empty_list(url: URL, version: int) -> URL:
-    """With a name, and a namespace if there are any, the API server looks up a single key."""
+    """Return the URL of a list at `version` that matches no object.
+
+    It selects a name, and a namespace if the resource is namespaced, so that the API server looks up only one key.
+    """
     if url.name in {names.SANDBOXES, names.SANDBOXPOOLS}:
         url = url.parent / "namespaces" / "default" / url.name
     return url.with_query(fieldSelector="metadata.name=-", resourceVersion=version, resourceVersionMatch="Exact")
@@ -63,7 +73,7 @@ def session_for(
 ) -> aiohttp.ClientSession:
     """Return a session that reaches the API server as the kubeconfig says."""
     server = URL(access.server)
-    origin = server.scheme, server.host, server.port
+    origin = (server.scheme, server.host, server.port)
 
     async def log_in(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
         request.server_hostname = access.server_hostname

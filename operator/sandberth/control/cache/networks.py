@@ -18,9 +18,9 @@ from sandberth.kube.resources.sandbox import Sandbox
 
 # Kubernetes does not report when a network plugin has applied a policy, so Pods wait this long after each change.
 SETTLE_SECONDS = 1.0
-_WRITE_SECONDS = 0.25
-_UNREADABLE_SECONDS = 5.0
-_NEEDED = {
+_RETRY_WHILE_WRITING_SECONDS = 0.25
+_RETRY_AFTER_PROBLEM_SECONDS = 5.0
+_REQUIRED_POLICIES = {
     Network.INTERNET: (names.ISOLATED_POLICY, names.INTERNET_POLICY),
     Network.ISOLATED: (names.ISOLATED_POLICY,),
 }
@@ -83,7 +83,9 @@ class Networks:
 
     def allows_internet(self, namespace: NamespaceFacts) -> bool:
         """Return whether an administrator has enabled `Internet` for a namespace."""
-        return self._settings().allow_internet if namespace.allows_internet is None else namespace.allows_internet
+        if namespace.allows_internet is None:
+            return self._settings().allow_internet
+        return namespace.allows_internet
 
     def is_intact(self, policy: PolicyFacts | None) -> bool:
         """Return whether a policy exists and has the spec that this operator writes."""
@@ -96,10 +98,10 @@ class Networks:
         missing = PlacedReason.NETWORK_POLICY_MISSING
         if problem := self.read_problem():
             message = f"network {network} needs namespaces and NetworkPolicies, but the operator cannot read them"
-            return NetworkObstacle(missing, f"{message}: {problem}", _UNREADABLE_SECONDS)
+            return NetworkObstacle(missing, f"{message}: {problem}", _RETRY_AFTER_PROBLEM_SECONDS)
         facts = self.namespaces.by_name("", namespace)
         if facts is None or facts.is_terminating:
-            return NetworkObstacle(missing, f"namespace {namespace} is being deleted", _UNREADABLE_SECONDS)
+            return NetworkObstacle(missing, f"namespace {namespace} is being deleted", _RETRY_AFTER_PROBLEM_SECONDS)
         if network is Network.INTERNET and not self.allows_internet(facts):
             command = f"kubectl label namespace {namespace} {names.ALLOW_INTERNET_LABEL}=true --overwrite"
             message = f"network Internet is not enabled here; use Isolated, or ask an administrator to run: {command}"
@@ -108,29 +110,40 @@ class Networks:
 
     def _prepare_policies(self, namespace: str, network: Network) -> NetworkObstacle | None:
         missing = PlacedReason.NETWORK_POLICY_MISSING
-        if not all(self.is_intact(self.policies[name].by_name(namespace, name)) for name in _NEEDED[network]):
+        required = _REQUIRED_POLICIES[network]
+        policies = [self.policies[name].by_name(namespace, name) for name in required]
+        if not all(self.is_intact(policy) for policy in policies):
             if namespace in self._write_problems:
-                return NetworkObstacle(missing, self._write_problems[namespace], _UNREADABLE_SECONDS)
+                return NetworkObstacle(missing, self._write_problems[namespace], _RETRY_AFTER_PROBLEM_SECONDS)
             self.request_policies(namespace)
-            return NetworkObstacle(missing, "the NetworkPolicies are being written", _WRITE_SECONDS, is_brief=True)
-        left = max(self._changed_s[namespace, name] for name in _NEEDED[network]) + SETTLE_SECONDS - self._now_s()
-        return NetworkObstacle(missing, "the NetworkPolicies are new", left, is_brief=True) if left > 0 else None
+            return NetworkObstacle(
+                missing, "the NetworkPolicies are being written", _RETRY_WHILE_WRITING_SECONDS, is_brief=True
+            )
+        last_change_s = max(self._changed_s[namespace, name] for name in required)
+        seconds_left = last_change_s + SETTLE_SECONDS - self._now_s()
+        if seconds_left > 0:
+            return NetworkObstacle(missing, "the NetworkPolicies are new", seconds_left, is_brief=True)
+        return None
 
     def record_write(self, namespace: str, problem: str = "") -> None:
         """Record why a namespace's policies could not be written, or that they are in place."""
-        if self._write_problems.pop(namespace, "") != problem:
+        previous = self._write_problems.pop(namespace, "")
+        if problem != previous:
             self._notify(namespace)
         if problem:
             self._write_problems[namespace] = problem
 
     def _handle_namespace(self, old: NamespaceFacts | None, new: NamespaceFacts | None) -> None:
-        if old and new and (old.minimum, old.allows_internet) != (new.minimum, new.allows_internet):
+        if old is None or new is None:
+            return
+        if old.minimum != new.minimum or old.allows_internet != new.allows_internet:
             self._notify(new.name)
 
     def _handle_policy(self, name: str, old: PolicyFacts | None, new: PolicyFacts | None) -> None:
-        if new is None and old is not None:
-            del self._changed_s[old.namespace, name]
-        elif new is not None and (old is None or old.spec != new.spec):
+        if new is None:
+            if old is not None:
+                del self._changed_s[old.namespace, name]
+        elif old is None or old.spec != new.spec:
             self._changed_s[new.namespace, name] = self._now_s()
 
     def _notify(self, namespace: str) -> None:

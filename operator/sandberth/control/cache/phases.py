@@ -9,7 +9,7 @@ from itertools import islice
 
 from sandberth.control.cache.stores import CachedSandbox
 
-_AT_ONCE = 10  # `PhaseCounts.overdue` returns at most this many long-pending Sandboxes for each reason.
+_MAX_OVERDUE_PER_REASON = 10
 
 
 class PhaseCounts:
@@ -27,15 +27,22 @@ class PhaseCounts:
         self._unreported: dict[str, dict[str, float]] = {}
 
     def apply(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
+        self._update_phases(old, new)
+        self._update_waits(old, new)
+
+    def _update_phases(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         old_phase = "" if old is None else old.phase
         new_phase = "" if new is None else new.phase
+        if old_phase == new_phase:
+            return
+        if old_phase:
+            self.phases[old_phase] -= 1
+        if new_phase:
+            self.phases[new_phase] += 1
+
+    def _update_waits(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         old_reason = "" if old is None else old.waits_for
         new_reason = "" if new is None else new.waits_for
-        if old_phase != new_phase:
-            if old_phase:
-                self.phases[old_phase] -= 1
-            if new_phase:
-                self.phases[new_phase] += 1
         if old_reason == new_reason:
             return
         if old is not None and old_reason:
@@ -49,15 +56,16 @@ class PhaseCounts:
     def waiting(self) -> Iterator[tuple[str, int, float]]:
         """Yield each reason with its number of waiting Sandboxes and longest wait in seconds (0 if none)."""
         for reason, waits in self._waits.items():
-            oldest = next(iter(waits.values()), None)
-            yield reason, len(waits), 0.0 if oldest is None else self._now_s() - oldest
+            oldest_s = next(iter(waits.values()), None)
+            longest_seconds = 0.0 if oldest_s is None else self._now_s() - oldest_s
+            yield reason, len(waits), longest_seconds
 
     def overdue(self, seconds: float) -> list[tuple[str, str]]:
         """Return (UID, reason) of Sandboxes pending for `seconds` with no Event yet: the oldest few per reason."""
         now_s = self._now_s()
         found: list[tuple[str, str]] = []
         for reason, waits in self._unreported.items():
-            for uid, since_s in islice(waits.items(), _AT_ONCE):
+            for uid, since_s in islice(waits.items(), _MAX_OVERDUE_PER_REASON):
                 if now_s - since_s < seconds:
                     break
                 found.append((uid, reason))

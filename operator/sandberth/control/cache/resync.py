@@ -30,9 +30,9 @@ from sandberth.kube.api.store import Key, Store
 
 LOG = logging.getLogger(__name__)
 _GRACE_SECONDS = 5.0
-_SETTLING_SECONDS = 1.0
-_FLAGS = "configmaps"
-_REFUSED_INTERVAL_SECONDS = 10.0
+_RELIST_SETTLE_SECONDS = 1.0
+_FLAGS_RESOURCE = "configmaps"
+_INTERVAL_WITHOUT_ACCESS_SECONDS = 10.0
 
 
 class NotServed(SandberthError):  # noqa: N818 - The name describes a state.
@@ -45,7 +45,7 @@ class _Stream(msgspec.Struct):
     observe: Callable[[Mapping[str, Any]], None]
     group: str = names.GROUP
     version: str = names.VERSION
-    event_counts: int = 0  # How many watch events of this resource kopf had delivered at the last resync.
+    event_count: int = 0  # How many watch events of this resource kopf had delivered at the last resync.
     missed_in_a_row: int = 0
 
     def path(self, namespace: str = "", name: str = "") -> str:
@@ -64,7 +64,7 @@ class Resync:
         self._flags = flags
         self._relisted: set[str] = set()
         self._something_relisted = asyncio.Event()
-        self.listed_versions: dict[str, int] = {}  # Of the last whole list of each resource.
+        self.listed_versions: dict[str, int] = {}  # The resourceVersion of each resource's last complete list.
         self.access = Access(state.now_s)
         self.obstacle: str | None = None
         # The error message of a startup read that fails because a CRD is missing, or None.
@@ -92,7 +92,7 @@ class Resync:
     async def poll_for_pools(self) -> None:
         """Check for the CRD and the permissions of pools while they are missing, until cancelled."""
         while True:
-            await asyncio.sleep(_REFUSED_INTERVAL_SECONDS)
+            await asyncio.sleep(_INTERVAL_WITHOUT_ACCESS_SECONDS)
             if not self._state.stores.has_pools:
                 await self._try_to_read(self._pools.name, self._list_pools)
 
@@ -116,36 +116,44 @@ class Resync:
 
     async def run(self) -> None:
         """Resync until cancelled."""
-        next_round_s = self._state.now_s() + self._draw_interval()
+        next_periodic_s = self._state.now_s() + self._jittered_interval()
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(max(0.0, next_round_s - self._state.now_s())):
-                    await self._something_relisted.wait()
-                    # kopf has just listed a resource again. Let that list reach the cache before the resync checks the
-                    # cache.
-                    await asyncio.sleep(_SETTLING_SECONDS)
+            await self._wait_for_relist(until_s=next_periodic_s)
             self._something_relisted.clear()
-            wanted = self._relisted
+            relisted = self._relisted
             self._relisted = set()
-            is_round = self._state.now_s() >= next_round_s
-            if is_round or _FLAGS in wanted:
+            is_periodic = self._state.now_s() >= next_periodic_s
+            if is_periodic or _FLAGS_RESOURCE in relisted:
                 # Reread the flags, because kopf misses a deletion of the ConfigMap while the watch is broken.
                 await self._try_to_read("the flags", self._flags.read)
-            if is_round:
+            if is_periodic:
                 await self._try_to_read("pods", partial(self._check_access, pod_path()))
-            for stream in (*self._streams, self._pools) if self._state.stores.has_pools else self._streams:
-                if is_round or stream.name in wanted:
-                    await self._resync(stream, is_round=is_round)
-            if is_round:
-                next_round_s = self._state.now_s() + self._draw_interval()
+            for stream in self._installed_streams():
+                if is_periodic or stream.name in relisted:
+                    await self._resync(stream, is_periodic=is_periodic)
+            if is_periodic:
+                next_periodic_s = self._state.now_s() + self._jittered_interval()
 
-    def _draw_interval(self) -> float:
+    async def _wait_for_relist(self, until_s: float) -> None:
+        timeout_seconds = max(0.0, until_s - self._state.now_s())
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_seconds):
+                await self._something_relisted.wait()
+                # Let kopf's new list reach the cache before the resync checks it.
+                await asyncio.sleep(_RELIST_SETTLE_SECONDS)
+
+    def _installed_streams(self) -> list[_Stream]:
+        if self._state.stores.has_pools:
+            return [*self._streams, self._pools]
+        return self._streams
+
+    def _jittered_interval(self) -> float:
         interval = self._state.settings.resync_interval_seconds
         if self.access.is_refused:
-            interval = min(interval, _REFUSED_INTERVAL_SECONDS)
+            interval = min(interval, _INTERVAL_WITHOUT_ACCESS_SECONDS)
         return interval * self._state.rng.uniform(0.9, 1.1)
 
-    async def _resync(self, stream: _Stream, *, is_round: bool) -> None:
+    async def _resync(self, stream: _Stream, *, is_periodic: bool) -> None:
         try:
             missed = await self._repair(stream)
         except SandberthError as error:
@@ -159,12 +167,14 @@ class Resync:
             LOG.exception("The resync of %s failed; the watches continue.", stream.name)
             return
         self.access.record_success(stream.name)
-        if is_round:
-            event_counts = stream.event_counts
-            stream.event_counts = self._state.stores.event_counts[stream.name]
-            # A watch counts as silent if it has missed changes and has delivered no event since the last resync.
-            is_silent = missed and event_counts == stream.event_counts
-            stream.missed_in_a_row = stream.missed_in_a_row + 1 if is_silent else 0
+        if is_periodic:
+            event_count = self._state.stores.event_counts[stream.name]
+            has_delivered_events = event_count != stream.event_count
+            stream.event_count = event_count
+            if missed and not has_delivered_events:
+                stream.missed_in_a_row += 1
+            else:
+                stream.missed_in_a_row = 0
         if missed:
             LOG.warning("The stream of %s had missed %d changes.", stream.name, missed)
             self._state.metrics.healed.labels(stream.name).inc(missed)
@@ -177,14 +187,16 @@ class Resync:
             except WentBack:
                 raise
             except Exception as error:  # A proxy may send a malformed response, which can raise anything.
-                is_known = isinstance(error, SandberthError)
-                self.obstacle = f"{what} cannot be read: {error if is_known else repr(error)}"
+                is_expected = isinstance(error, SandberthError)
+                detail = str(error) if is_expected else repr(error)
+                self.obstacle = f"{what} cannot be read: {detail}"
                 self.access.record_failure(what, error)
                 self.unserved = self.obstacle if isinstance(error, NotServed) else None
-                LOG.warning("Cannot read %s yet: %s", what, error, exc_info=not is_known)
+                LOG.warning("Cannot read %s yet: %s", what, error, exc_info=not is_expected)
                 await asyncio.sleep(pause_seconds(failures, self._state.rng, first=0.2, longest=5.0))
             else:
-                self.obstacle = self.unserved = None
+                self.obstacle = None
+                self.unserved = None
                 self.access.record_success(what)
                 return
 
@@ -220,20 +232,22 @@ class Resync:
             if error.not_found:
                 raise NotServed(f"{stream.path()} is not served: are the CRDs installed?") from error
             raise
-        for key in _deleted(stream.store, present, int(page.metadata.resource_version)):
+        list_version = int(page.metadata.resource_version)
+        for key in _deleted_keys(stream.store, present, list_version):
             stream.store.end(key)
-        self.listed_versions[stream.name] = int(page.metadata.resource_version)
+        self.listed_versions[stream.name] = list_version
 
     async def _repair(self, stream: _Stream) -> int:
         """Apply the changes that the watch has missed, found by listing metadata, and return their number."""
         store = stream.store
-        present = set[str]()
-        changed = list[Key]()
+        present: set[str] = set()
+        changed: list[Key] = []
         async for page in pages(self._state.api.client, stream.path(), accept=METADATA_LIST):
             keys = [raw_key(raw) for raw in page.items or ()]
             present.update(key.uid for key in keys)
             changed += [key for key in keys if not store.has_seen(key)]
-        deleted = _deleted(store, present, int(page.metadata.resource_version))
+        list_version = int(page.metadata.resource_version)
+        deleted = _deleted_keys(store, present, list_version)
         if not changed and not deleted:
             return 0
         # Wait for watch events that are still in flight, so that the resync does not count them as missed.
@@ -243,21 +257,29 @@ class Resync:
             store.end(key)
         missed = len(deleted)
         for key in changed:
-            if not store.has_seen(key):
-                missed += 1
-                body = await self._state.api.get(stream.path(key.namespace, key.name))
-                if body is None:
-                    store.end(key)
-                else:
-                    stream.observe(body)
+            if store.has_seen(key):
+                continue
+            missed += 1
+            body = await self._state.api.get(stream.path(key.namespace, key.name))
+            if body is None:
+                store.end(key)
+            else:
+                stream.observe(body)
         return missed
 
 
-def _deleted(store: Store[Any], present: set[str], version: int) -> list[Key]:
+def _deleted_keys(store: Store[Any], present: set[str], version: int) -> list[Key]:
     """Return the keys of cached objects that a list at `version` shows to be deleted, each with that version."""
-    absent = (key for key in map(store.key_of, store) if key.uid not in present)
-    return [key._replace(resource_version=version) for key in absent if key.resource_version <= version]
+    deleted: list[Key] = []
+    for cached in store:
+        key = store.key_of(cached)
+        if key.uid not in present and key.resource_version <= version:
+            deleted.append(key._replace(resource_version=version))
+    return deleted
 
 
 def _is_not_installed(error: Exception) -> bool:
-    return isinstance(error, NotServed) or (isinstance(error, ApiError) and error.status in {403, 404})
+    """Return whether an error means that a CRD or the permission to read it is missing."""
+    if isinstance(error, NotServed):
+        return True
+    return isinstance(error, ApiError) and error.status in {403, 404}

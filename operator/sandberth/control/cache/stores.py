@@ -32,7 +32,7 @@ _MAX_DEPTH = 250  # The limit on nesting in a Sandbox, because pydantic cannot s
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 # Maps each phase name to one string object, which all cached Sandboxes share to save memory.
 _PHASES = {phase.value: phase.value for phase in Phase}
-_REASONS = {reason.value: reason.value for reason in PlacedReason} | {PlacedReason.SUSPENDED.value: ""}
+_REASONS = {reason.value: reason.value for reason in PlacedReason}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,52 +59,68 @@ class CachedSandbox:
 def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
     """Return the cache entry for a Sandbox: everything but the managed fields."""
     metadata = {key: value for key, value in body["metadata"].items() if key != "managedFields"}
-    kept = {"metadata": metadata, "spec": body.get("spec") or {}, "status": body.get("status") or {}}
+    spec = body.get("spec") or {}
+    status = body.get("status") or {}
+    kept = {"metadata": metadata, "spec": spec, "status": status}
+    uncacheable = [part for part in ("spec", "status") if not _is_cacheable([kept[part]])]
     problem = ""
-    wrong = [part for part in ("spec", "status") if not _is_cacheable([kept[part]])]
-    # An unreadable Sandbox is cached with an empty spec, so that it is never given a node.
-    content = msgspec.json.encode(kept | {part: {} for part in ("spec", *wrong)} if wrong else kept)
+    if uncacheable:
+        parts = " and ".join(uncacheable)
+        problem = f"{parts}: nested too deeply, or a number too large: nothing that a Pod can hold"
+        kept["spec"] = {}  # With an empty spec, an unreadable Sandbox is never given a node.
+    if "status" in uncacheable:
+        kept["status"] = {}
+    encoded = msgspec.json.encode(kept)
     # Copying saves memory in the cache, because the JSON encoder returns an oversized buffer.
-    content = bytes(memoryview(content))
-    if wrong:
-        problem = f"{' and '.join(wrong)}: nested too deeply, or a number too large: nothing that a Pod can hold"
-    phase, waits_for = _phase_and_reason(kept["status"])
+    content = bytes(memoryview(encoded))
+    phase = _phase_of(status)
     return CachedSandbox(
-        metadata["uid"],
-        metadata["namespace"],
-        metadata["name"],
-        int(metadata["resourceVersion"]),
-        content,
-        problem,
-        phase,
-        waits_for,
-        has_whole_status="status" not in wrong,
-        claimed_pod=_claimed_pod(kept["status"]) if phase == Phase.RUNNING else "",
+        uid=metadata["uid"],
+        namespace=metadata["namespace"],
+        name=metadata["name"],
+        resource_version=int(metadata["resourceVersion"]),
+        content=content,
+        problem=problem,
+        phase=phase,
+        waits_for=_waiting_reason(status) if phase == Phase.PENDING else "",
+        has_whole_status="status" not in uncacheable,
+        claimed_pod=_claimed_pod(status) if phase == Phase.RUNNING else "",
     )
 
 
 def _claimed_pod(status: Mapping[str, Any]) -> str:
     placement = status.get("placement")
-    return str(placement.get("podUID") or "") if isinstance(placement, dict) else ""
+    if not isinstance(placement, dict):
+        return ""
+    return str(placement.get("podUID") or "")
 
 
-def _phase_and_reason(status: object) -> tuple[str, str]:
-    """Return a Sandbox's phase and, if Pending, why it waits. Unknown values become "New" and "Other"."""
+def _phase_of(status: object) -> str:
+    """Return a Sandbox's phase, or "New" if it is missing or unknown."""
     if not isinstance(status, dict):
-        return NEW, ""
-    phase = _PHASES.get(str(status.get("phase")), NEW)
-    if phase == Phase.PENDING:
-        conditions = status.get("conditions")
-        for condition in conditions if isinstance(conditions, list) else ():
-            if isinstance(condition, dict) and condition.get("type") == SandboxCondition.PLACED:
-                return phase, _REASONS.get(str(condition.get("reason")), OTHER)
-    return phase, ""
+        return NEW
+    return _PHASES.get(str(status.get("phase")), NEW)
 
 
-def lived_seconds(seen: CachedSandbox, wall_s: float) -> float | None:
+def _waiting_reason(status: Mapping[str, Any]) -> str:
+    """Return why a Pending Sandbox waits: "" if it is suspended or gives no reason, "Other" for an unknown one."""
+    conditions = status.get("conditions")
+    if not isinstance(conditions, list):
+        return ""
+    for condition in conditions:
+        if isinstance(condition, dict) and condition.get("type") == SandboxCondition.PLACED:
+            reason = str(condition.get("reason"))
+            if reason == PlacedReason.SUSPENDED:
+                return ""
+            return _REASONS.get(reason, OTHER)
+    return ""
+
+
+def lived_seconds(cached: CachedSandbox, wall_s: float) -> float | None:
     """Return how long a Sandbox has run: None without a start time, 0 if clock skew makes it negative."""
     try:
-        started_at = datetime.fromisoformat(msgspec.json.decode(seen.content)["status"]["startedAt"])
+        body = msgspec.json.decode(cached.content)
+        started_at = datetime.fromisoformat(body["status"]["startedAt"])
     except (KeyError, TypeError, ValueError):
         return None
     return max(0.0, wall_s - started_at.timestamp())
@@ -117,7 +133,8 @@ def _is_cacheable(values: Iterable[object], depth: int = 0) -> bool:
             if not value.isascii() and _SURROGATE.search(value):
                 return False
         elif isinstance(value, dict):
-            if depth >= _MAX_DEPTH or not _is_cacheable((*value, *value.values()), depth + 1):
+            keys_and_values = (*value.keys(), *value.values())
+            if depth >= _MAX_DEPTH or not _is_cacheable(keys_and_values, depth + 1):
                 return False
         elif isinstance(value, list):
             if depth >= _MAX_DEPTH or not _is_cacheable(value, depth + 1):
@@ -165,14 +182,14 @@ class Stores:
         if deleted:
             self.sandboxes.end(key)
         elif not self.sandboxes.has_seen(key):
-            seen = cached_sandbox(body)
-            if seen.problem:
+            cached = cached_sandbox(body)
+            if cached.problem:
                 self.unreadable["Sandbox"] += 1
-            self.sandboxes.observe(seen, in_stream=False)
+            self.sandboxes.observe(cached, in_stream=False)
 
     def mark_sandboxes_unverified(self) -> None:
         """Require a new read of every known Sandbox before anything is created or deleted for it."""
-        self.unverified.update(seen.uid for seen in self.sandboxes)
+        self.unverified.update(cached.uid for cached in self.sandboxes)
 
     def _forget_deleted_sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         if new is None and old is not None:
@@ -184,7 +201,7 @@ class Stores:
         except msgspec.ValidationError as error:
             self._log_problem("Node", body, f"{error}; keeping the last version", deleted=deleted)
             return
-        self._log_problem("Node", body, "", deleted=deleted)
+        self._log_problem("Node", body, problem="", deleted=deleted)
         self.nodes.observe(node, deleted=deleted, in_stream=False)
 
     def observe_capacity(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
@@ -202,7 +219,7 @@ class Stores:
         self.pools.observe(read_pool(body), deleted=deleted, in_stream=False)
 
     def _log_problem(self, kind: str, body: Mapping[str, Any], problem: str, *, deleted: bool) -> None:
-        """Log why an object is unreadable, once until the problem changes."""
+        """Log why an object is unreadable, once until the problem changes. An empty `problem` means it is readable."""
         uid = body["metadata"]["uid"]
         if deleted or not problem:
             self._logged.pop(uid, None)

@@ -5,13 +5,15 @@ import logging
 from collections import Counter
 from collections.abc import Callable
 from math import inf
+from typing import TypeVar
 
 from sandberth.control.api import Api
 from sandberth.core.resources import Resources
 from sandberth.kube.resources.pods import PodFacts
 
+K = TypeVar("K")
 LOG = logging.getLogger(__name__)
-# Both limits apply to each namespace. The first is lower, so that Pods which no node type holds leave room for others.
+# Both limits apply to each namespace. The first is lower, so that Pods that fit no node type leave room for others.
 MAX_UNBOUND_OF_ONE_SIZE = 500
 MAX_UNBOUND_IN_NAMESPACE = 1000
 _RECHECK_SECONDS = 30.0
@@ -21,28 +23,27 @@ class UnboundPods:
     def __init__(self, api: Api, now_s: Callable[[], float]) -> None:
         self._api = api
         self._now_s = now_s
-        self._counts: Counter[str | tuple[str, Resources]] = Counter()
+        self._by_namespace: Counter[str] = Counter()
+        self._by_namespace_and_size: Counter[tuple[str, Resources]] = Counter()
         self._is_permitted = True
         self._checked_s = -inf
         self._checking = asyncio.Lock()
 
     def apply_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
-        for pod, step in ((old, -1), (new, 1)):
-            if pod is not None and pod.unbound is not None:
-                for key in (pod.namespace, (pod.namespace, pod.nominal)):
-                    self._counts[key] += step
-                    if not self._counts[key]:
-                        del self._counts[key]
+        if old is not None and old.unbound is not None:
+            self._count(old, -1)
+        if new is not None and new.unbound is not None:
+            self._count(new, +1)
+
+    def _count(self, pod: PodFacts, delta: int) -> None:
+        _add(self._by_namespace, pod.namespace, delta)
+        _add(self._by_namespace_and_size, (pod.namespace, pod.nominal), delta)
 
     def allowance(self, namespace: str, size: Resources) -> int:
         """Return how many more Pods of this size the namespace may get. Creates in flight are not counted."""
-        return max(
-            0,
-            min(
-                MAX_UNBOUND_OF_ONE_SIZE - self._counts[namespace, size],
-                MAX_UNBOUND_IN_NAMESPACE - self._counts[namespace],
-            ),
-        )
+        left_of_this_size = MAX_UNBOUND_OF_ONE_SIZE - self._by_namespace_and_size[namespace, size]
+        left_in_namespace = MAX_UNBOUND_IN_NAMESPACE - self._by_namespace[namespace]
+        return max(0, min(left_of_this_size, left_in_namespace))
 
     async def is_permitted(self) -> bool:
         """Return whether the operator may mark and bind Pods. Raises ApiError or Unreachable."""
@@ -59,4 +60,12 @@ class UnboundPods:
         return self._is_permitted
 
     def doubt_permission(self) -> None:
+        """Make the next call of `is_permitted` ask the API server again."""
         self._checked_s = -inf
+
+
+def _add(counts: Counter[K], key: K, delta: int) -> None:
+    """Change a count, and drop its key at zero."""
+    counts[key] += delta
+    if counts[key] == 0:
+        del counts[key]

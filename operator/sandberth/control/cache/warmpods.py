@@ -123,28 +123,40 @@ class WarmPods:
     def end_former_attempts(self) -> None:
         """At startup, avoid counting a claimed Pod twice if its node's last report still lists it as a warm Pod."""
         for (namespace, name), pods in self.used.items():
-            if cached := self.pools.get(namespace, {}).get(name):
-                for pod in pods.values():
-                    self._ledger.pod_ended(
-                        pod_uid="", attempt_id=cached.pool.attempt_id(slot_of(pod)), node_name=pod.node_name
-                    )
+            cached = self._pool_named(namespace, name)
+            if cached is None:
+                continue
+            for pod in pods.values():
+                warm_attempt_id = cached.pool.attempt_id(slot_of(pod))
+                self._ledger.pod_ended(pod_uid="", attempt_id=warm_attempt_id, node_name=pod.node_name)
+
+    def _pool_named(self, namespace: str, name: str) -> CachedPool | None:
+        return self.pools.get(namespace, {}).get(name)
 
     # --- changes from the stores ---
 
     def apply_pool(self, old: SandboxPool | UnreadablePool | None, new: SandboxPool | UnreadablePool | None) -> None:
         """Index a pool while it is readable and not being deleted."""
         if isinstance(new, SandboxPool) and new.deletion_timestamp is None:
-            self.pools.setdefault(new.metadata.namespace, {}).setdefault(new.name, CachedPool(new)).pool = new
+            pools = self.pools.setdefault(new.metadata.namespace, {})
+            if new.name in pools:
+                pools[new.name].pool = new
+            else:
+                pools[new.name] = CachedPool(new)
         elif old is not None:
             _remove(self.pools, old.metadata.namespace, old.name)
 
     def apply_sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         """Reserve the warm Pod named in a Sandbox's status. Discard that Pod if the Sandbox ends during the claim."""
-        if old is not None and old.claimed_pod and (new is None or new.claimed_pod != old.claimed_pod):
+        if new is None:
+            if old is not None:
+                self.release(old.uid, discard=True)
+            return
+        if old is not None and old.claimed_pod and old.claimed_pod != new.claimed_pod:
             self.release(old.uid, discard=True)
-        if new is not None and new.claimed_pod:
+        if new.claimed_pod:
             self.hold(new.uid, new.claimed_pod)
-        elif old is not None and (new is None or new.phase in {Phase.RUNNING, Phase.SUCCEEDED, Phase.FAILED}):
+        elif old is not None and new.phase in {Phase.RUNNING, Phase.SUCCEEDED, Phase.FAILED}:
             self.release(old.uid, discard=True)
 
     def apply_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
@@ -153,22 +165,32 @@ class WarmPods:
             self.repelled_keys -= Counter(old.repelled_keys)
         if new is not None and new.repelled_keys and not new.terminal:
             self.repelled_keys.update(new.repelled_keys)
-        if old is not None and old.warm is not None:
-            del self.pods[old.uid]
-            _remove(self.by_pool, old.warm.pool_uid, old.uid)
-            _remove(self._ready, (old.namespace, old.warm.pool_uid, old.warm.digest), old.node_name, old.uid)
-            if new is None or new.warm is None:
-                self.discarded.discard(old.uid)
-            self.notify(old.warm.pool_uid)
-        if old is not None and old.claimed is not None:
-            _remove(self.used, (old.namespace, old.claimed.pool_name), old.uid)
-            if cached := self.pools.get(old.namespace, {}).get(old.claimed.pool_name):
+        if old is not None:
+            self._remove_pod(old, is_still_warm=new is not None and new.warm is not None)
+        if new is not None:
+            self._add_pod(new)
+
+    def _remove_pod(self, pod: PodFacts, *, is_still_warm: bool) -> None:
+        if pod.warm is not None:
+            del self.pods[pod.uid]
+            _remove(self.by_pool, pod.warm.pool_uid, pod.uid)
+            key = (pod.namespace, pod.warm.pool_uid, pod.warm.digest)
+            _remove(self._ready, key, pod.node_name, pod.uid)
+            if not is_still_warm:
+                self.discarded.discard(pod.uid)
+            self.notify(pod.warm.pool_uid)
+        if pod.claimed is not None:
+            _remove(self.used, (pod.namespace, pod.claimed.pool_name), pod.uid)
+            if cached := self._pool_named(pod.namespace, pod.claimed.pool_name):
                 self.notify(cached.pool.uid)
-        if new is not None and new.warm is not None:
-            self.pods[new.uid] = self.by_pool.setdefault(new.warm.pool_uid, {})[new.uid] = new
-            self._reindex(new.uid)
-        if new is not None and new.claimed is not None and not new.terminal:
-            self.used.setdefault((new.namespace, new.claimed.pool_name), {})[new.uid] = new
+
+    def _add_pod(self, pod: PodFacts) -> None:
+        if pod.warm is not None:
+            self.pods[pod.uid] = pod
+            self.by_pool.setdefault(pod.warm.pool_uid, {})[pod.uid] = pod
+            self._reindex(pod.uid)
+        if pod.claimed is not None and not pod.terminal:
+            self.used.setdefault((pod.namespace, pod.claimed.pool_name), {})[pod.uid] = pod
 
     def _reindex(self, pod_uid: str) -> None:
         pod = self.pods.get(pod_uid)
@@ -176,7 +198,8 @@ class WarmPods:
             return
         key = (pod.namespace, pod.warm.pool_uid, pod.warm.digest)
         if is_ready(pod) and not self.is_held(pod_uid) and pod_uid not in self.discarded:
-            self._ready.setdefault(key, {}).setdefault(pod.node_name, {})[pod_uid] = pod
+            by_node = self._ready.setdefault(key, {})
+            by_node.setdefault(pod.node_name, {})[pod_uid] = pod
         else:
             _remove(self._ready, key, pod.node_name, pod_uid)
         self._ledger.set_warm(pod.attempt_id or "", warm=not self.is_held(pod_uid))
@@ -184,12 +207,17 @@ class WarmPods:
 
 
 def is_ready(pod: PodFacts) -> bool:
-    return pod.ready and pod.phase == "Running" and not pod.deleting and pod.disruption is None
+    if pod.deleting or pod.disruption is not None:
+        return False
+    return pod.ready and pod.phase == "Running"
 
 
-def _remove(tree: dict[Any, Any], key: object, *below: object) -> None:
-    """Remove an entry from nested dictionaries, and those that become empty."""
-    if below and key in tree:
-        _remove(tree[key], *below)
-    if not below or not tree.get(key):
-        tree.pop(key, None)
+def _remove(tree: dict[Any, Any], key: object, *subkeys: object) -> None:
+    """Remove `tree[key][subkey]...` if it exists, and every dictionary on the way that becomes empty."""
+    if key not in tree:
+        return
+    if subkeys:
+        _remove(tree[key], *subkeys)
+        if tree[key]:
+            return
+    del tree[key]

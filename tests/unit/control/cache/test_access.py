@@ -6,7 +6,7 @@ from sandberth.control.cache.access import Access
 from sandberth.kube.api.errors import ApiError, Unreachable
 
 FORBIDDEN = ApiError(403, "Forbidden", "no")
-AWAY = Unreachable("GET", "/", TimeoutError())
+UNREACHABLE = Unreachable("GET", "/", TimeoutError())
 
 
 class Clock:
@@ -61,11 +61,11 @@ def test_operator_stops_reporting_denied_api_access_after_a_successful_response(
 def test_connection_error_does_not_change_whether_the_operator_considers_its_api_access_denied(
     access: Access, clock: Clock
 ) -> None:
-    access.record_failure("nodes", AWAY)
+    access.record_failure("nodes", UNREACHABLE)
     assert not access.is_refused
 
     access.record_failure("nodes", FORBIDDEN)
-    access.record_failure("nodes", AWAY)
+    access.record_failure("nodes", UNREACHABLE)
     clock.now_s = 60.0
 
     assert access.problem() is not None

@@ -21,6 +21,7 @@ V6 = "fd00::1"
 ALL_V4 = "0.0.0.0/0"
 ALL_V6 = "::/0"
 BOTH = policy_specs((4, 6))
+NAMESPACE = NamespaceFacts("uid", "team", 1, Network.OPEN, allows_internet=True, is_terminating=False)
 
 
 class Replica:
@@ -33,10 +34,11 @@ class Replica:
         self.state = State(Settings(), SimpleNamespace(client=None, write_network_policy=self._write), Metrics())
         self.controller = NetworkController(self.state)
         self.controller.queue.add_after = lambda namespace, _: self._queued.add(namespace)
-        self.state.networks.namespaces.observe(NamespaceFacts("uid", "team", 1, Network.OPEN, True, False))
+        self.state.networks.namespaces.observe(NAMESPACE)
         for name, spec in BOTH.items():
             stored = self._stored(build_policy("team", name, spec))
-            self.state.networks.policies[name].observe(decode_policy(msgspec.json.encode(stored)))
+            policy = decode_policy(msgspec.json.encode(stored))
+            self.state.networks.policies[name].observe(policy)
 
     def _stored(self, body):
         body["metadata"] |= {"uid": body["metadata"]["name"], "resourceVersion": str(next(self._versions))}
@@ -51,8 +53,11 @@ class Replica:
         return self._stored(body)
 
     def add_pod(self, *addresses, **spec):
-        body = {"metadata": {"name": f"pod-{next(self._versions)}", "namespace": "elsewhere"}}
-        body |= {"spec": {"containers": [], **spec}, "status": {"podIPs": [{"ip": each} for each in addresses]}}
+        body = {
+            "metadata": {"name": f"pod-{next(self._versions)}", "namespace": "elsewhere"},
+            "spec": {"containers": [], **spec},
+            "status": {"podIPs": [{"ip": address} for address in addresses]},
+        }
         pod = convert_pod(self._stored(body))
         self.state.stores.pods.observe(pod)
         return pod

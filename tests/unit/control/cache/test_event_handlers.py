@@ -78,7 +78,8 @@ async def test_new_node_does_not_inherit_the_images_of_a_deleted_node_of_the_sam
     EventHandlers(state).connect()
     image = full_name("busybox")
     stores = state.stores
-    old, new = ({"metadata": {"name": "node-1", "uid": uid, "resourceVersion": uid}} for uid in "12")
+    old = {"metadata": {"name": "node-1", "uid": "1", "resourceVersion": "1"}}
+    new = {"metadata": {"name": "node-1", "uid": "2", "resourceVersion": "2"}}
     pod = a_running_pod(node_uid="", images=(image,))
     stores.observe_node(old)
     stores.pods.observe(pod)
@@ -149,7 +150,9 @@ async def test_warm_pod_chosen_by_two_sandboxes_becomes_available_again_only_whe
 @pytest.mark.parametrize(("claimed_seconds_ago", "is_old"), [(5, False), (600, True), (None, False)])
 async def test_claimed_pod_that_is_seen_after_a_restart_is_as_old_as_its_claim(harness, claimed_seconds_ago, is_old):
     def ago(seconds):
-        return seconds and datetime.fromtimestamp(harness.state.wall_s() - seconds, UTC).isoformat()
+        if seconds is None:
+            return None
+        return datetime.fromtimestamp(harness.state.wall_s() - seconds, UTC).isoformat()
 
     claimed = Claimed("box", "pool", needs_resync=False, at=ago(claimed_seconds_ago))
 

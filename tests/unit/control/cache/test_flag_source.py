@@ -13,7 +13,7 @@ from sandberth.kube.api.errors import ApiError
 from tests.unit.fake_api import Harness
 
 
-def a_map(version: int, name: str = names.FLAGS_CONFIGMAP, namespace: str = names.NAMESPACE, **data: str) -> Any:
+def a_configmap(version: int, name: str = names.FLAGS_CONFIGMAP, namespace: str = names.NAMESPACE, **data: str) -> Any:
     metadata = {"name": name, "namespace": namespace, "uid": f"uid-{version}", "resourceVersion": str(version)}
     return {"metadata": metadata, "data": {key.replace("_", "-"): value for key, value in data.items()}}
 
@@ -31,11 +31,11 @@ async def source(harness: Harness) -> FlagSource:
 async def test_delayed_delete_event_for_an_earlier_flags_configmap_does_not_reset_the_flags(
     harness: Harness, source: FlagSource
 ) -> None:
-    source.observe(a_map(5, best_of_k_alpha="10"))
-    source.observe(a_map(12, best_of_k_alpha="70"))
+    source.observe(a_configmap(5, best_of_k_alpha="10"))
+    source.observe(a_configmap(12, best_of_k_alpha="70"))
 
-    source.observe_deletion(a_map(10))
-    source.observe(a_map(12, best_of_k_alpha="70"))
+    source.observe_deletion(a_configmap(10))
+    source.observe(a_configmap(12, best_of_k_alpha="70"))
 
     assert harness.state.flags.best_of_k_alpha == 70
 
@@ -43,17 +43,17 @@ async def test_delayed_delete_event_for_an_earlier_flags_configmap_does_not_rese
 async def test_deleting_the_flags_configmap_resets_flags_to_their_defaults(
     harness: Harness, source: FlagSource
 ) -> None:
-    source.observe(a_map(5, best_of_k_alpha="10"))
+    source.observe(a_configmap(5, best_of_k_alpha="10"))
 
-    source.observe_deletion(a_map(6))
+    source.observe_deletion(a_configmap(6))
 
     assert harness.state.flags.best_of_k_alpha == 50
 
 
 async def test_older_version_of_the_flags_configmap_is_ignored(harness: Harness, source: FlagSource) -> None:
-    source.observe(a_map(5, best_of_k_alpha="10"))
+    source.observe(a_configmap(5, best_of_k_alpha="10"))
 
-    source.observe(a_map(4, best_of_k_alpha="90"))
+    source.observe(a_configmap(4, best_of_k_alpha="90"))
 
     assert harness.state.flags.best_of_k_alpha == 10
 
@@ -62,10 +62,10 @@ async def test_older_version_of_the_flags_configmap_is_ignored(harness: Harness,
 async def test_configmap_with_another_name_or_namespace_does_not_change_the_flags(
     harness: Harness, source: FlagSource, other: dict[str, str]
 ) -> None:
-    source.observe(a_map(5, best_of_k_alpha="10"))
+    source.observe(a_configmap(5, best_of_k_alpha="10"))
 
-    source.observe(a_map(9, **other, best_of_k_alpha="90"))
-    source.observe_deletion(a_map(10, **other))
+    source.observe(a_configmap(9, **other, best_of_k_alpha="90"))
+    source.observe_deletion(a_configmap(10, **other))
 
     assert harness.state.flags.best_of_k_alpha == 10
 
@@ -91,13 +91,13 @@ async def test_two_operators_create_only_one_event_for_each_invalid_revision_of_
         harness = Harness()
         harness.state.api = cast("Any", api)
         source = FlagSource(harness.state, lambda: None)
-        source.observe(a_map(5, best_of_k_alpha="nonsense"))
+        source.observe(a_configmap(5, best_of_k_alpha="nonsense"))
         await harness.state.events.post(harness.state.api, harness.state.metrics, harness.now_s)
 
     assert len(api.events) == 1
     assert "could not be sent" not in caplog.text
 
-    source.observe(a_map(6, best_of_k_alpha="other"))
+    source.observe(a_configmap(6, best_of_k_alpha="other"))
     await harness.state.events.post(harness.state.api, harness.state.metrics, harness.now_s)
     assert len(api.events) == 2
 
@@ -107,7 +107,7 @@ async def test_event_about_an_invalid_flag_is_not_sent_if_it_was_queued_an_hour_
 ) -> None:
     api = EventApi()
     harness.state.api = cast("Any", api)
-    source.observe(a_map(5, best_of_k_alpha="nonsense"))
+    source.observe(a_configmap(5, best_of_k_alpha="nonsense"))
 
     harness.now_s += 3600
     await harness.state.events.post(harness.state.api, harness.state.metrics, harness.now_s)
@@ -118,9 +118,9 @@ async def test_event_about_an_invalid_flag_is_not_sent_if_it_was_queued_an_hour_
 async def test_operator_counts_invalid_and_unknown_keys_of_the_flags_configmap_until_they_are_corrected(
     source: FlagSource,
 ) -> None:
-    source.observe(a_map(5, best_of_k_alpha="much", best_of_k_alfa="1", best_of_k_beta="2", gamma="3"))
+    source.observe(a_configmap(5, best_of_k_alpha="much", best_of_k_alfa="1", best_of_k_beta="2", gamma="3"))
     wrong = dict(source.wrong)
-    source.observe(a_map(6, best_of_k_alpha="10"))
+    source.observe(a_configmap(6, best_of_k_alpha="10"))
 
     assert wrong == {"InvalidFlag": 1, "UnknownFlag": 3}
     assert source.wrong == {"InvalidFlag": 0, "UnknownFlag": 0}
@@ -131,9 +131,9 @@ async def test_dashboard_shows_invalid_values_and_unknown_keys_until_they_are_co
 ) -> None:
     page = Page(harness.state, role=str, leader=str, queues=lambda: Queues(0, 0))
 
-    source.observe(a_map(5, best_of_k_memory_score="enabled", alpha="70"))
+    source.observe(a_configmap(5, best_of_k_memory_score="enabled", alpha="70"))
     shown = json.loads(page.compose())["ignoredFlags"]
-    source.observe(a_map(6, best_of_k_memory_score="true"))
+    source.observe(a_configmap(6, best_of_k_memory_score="true"))
 
     assert shown == [
         "best-of-k-memory-score=enabled: must be one of true, false, 1, 0, yes, no, on, off; it stays at false",
@@ -143,7 +143,7 @@ async def test_dashboard_shows_invalid_values_and_unknown_keys_until_they_are_co
 
 
 async def test_fraction_for_a_percentage_gets_advice_beside_the_released_message(source: FlagSource, caplog) -> None:
-    source.observe(a_map(5, best_of_k_alpha="0.5"))
+    source.observe(a_configmap(5, best_of_k_alpha="0.5"))
 
     assert "best-of-k-alpha=0.5: must be a whole number; it stays at 50" in caplog.text
     assert "best-of-k-alpha=0.5: must be a whole number from 0 to 10000, in percent, so write 50" in caplog.text

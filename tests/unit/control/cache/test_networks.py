@@ -13,7 +13,9 @@ from sandberth.kube.podbuilding.template import sandbox_refusals
 from sandberth.kube.resources.network import NamespaceFacts, build_policy, decode_policy
 from sandberth.kube.resources.sandbox import Sandbox
 
-OPEN, INTERNET, ISOLATED = Network
+OPEN = Network.OPEN
+INTERNET = Network.INTERNET
+ISOLATED = Network.ISOLATED
 SPEC = {"image": "busybox:1.36", "resources": {"cpu": "1", "memory": "1Gi"}}
 
 
@@ -32,7 +34,8 @@ def networks_with(minimum=OPEN, default=OPEN, now_s=lambda: 0.0, *, is_terminati
 def store_policy(networks, version, **changes):
     policy = build_policy("team", names.ISOLATED_POLICY, networks.specs[names.ISOLATED_POLICY] | changes)
     policy["metadata"] |= {"uid": "policy", "resourceVersion": str(version)}
-    networks.policies[names.ISOLATED_POLICY].observe(decode_policy(msgspec.json.encode(policy)))
+    facts = decode_policy(msgspec.json.encode(policy))
+    networks.policies[names.ISOLATED_POLICY].observe(facts)
 
 
 @pytest.mark.parametrize(
@@ -55,28 +58,30 @@ def test_sandbox_may_choose_its_network_but_gets_at_least_the_isolation_that_the
 
 
 def test_network_isolated_pod_waits_until_its_network_policy_is_correct_and_has_had_time_to_take_effect():
-    clock = [0.0]
+    now_s = 0.0
     requested = []
-    networks = networks_with(now_s=lambda: clock[0])
+    networks = networks_with(now_s=lambda: now_s)
     networks.request_policies = requested.append
 
     for version, changes in ((2, {}), (3, {"egress": [{}]}), (4, {})):
         store_policy(networks, version, **changes)
         assert networks.prepare("team", ISOLATED) is not None
-        clock[0] += SETTLE_SECONDS
-        assert (networks.prepare("team", ISOLATED) is None) == (not changes)
+        now_s += SETTLE_SECONDS
+        may_start = networks.prepare("team", ISOLATED) is None
+        is_intact = not changes
+        assert may_start == is_intact
 
     assert requested == ["team", "team"]
 
 
 def test_network_isolated_pod_waits_if_its_namespace_is_terminating_or_network_policies_cannot_be_read():
     terminating = networks_with(is_terminating=True)
-    blind = networks_with()
-    blind.read_problem = lambda: "the list failed"
+    unreadable = networks_with()
+    unreadable.read_problem = lambda: "the list failed"
 
-    for networks, words in ((terminating, "is being deleted"), (blind, "the list failed")):
+    for networks, expected in ((terminating, "is being deleted"), (unreadable, "the list failed")):
         store_policy(networks, 2)
-        assert words in networks.prepare("team", ISOLATED).message
+        assert expected in networks.prepare("team", ISOLATED).message
         assert networks.prepare("team", OPEN) is None
 
 

@@ -60,7 +60,7 @@ async def test_failed_resync_disables_warm_pools_only_if_listing_sandboxpools_re
     state.stores.has_pools = True
     server.answer(status(code, "Failure"), status=code)
 
-    await resync._resync(resync._pools, is_round=True)
+    await resync._resync(resync._pools, is_periodic=True)
 
     assert state.stores.has_pools is has_pools
 
