@@ -28,7 +28,7 @@ from sandberth.kube.resources.objects import ApiObject
 from sandberth.kube.resources.pods import PodFacts
 
 R = TypeVar("R")
-_BLOCKING_RETRY_SECONDS = 60.0
+_BLOCK_OWNER_DELETION_RETRY_SECONDS = 60.0
 
 
 class PodEvents(NamedTuple):
@@ -42,16 +42,15 @@ class Api:
     `creates` and `deletes` are the concurrency limits of the Sandbox work queue. The responses adjust them.
     """
 
-    def __init__(self, client: Client, metrics: Metrics, sandboxes_at_once: int = 96) -> None:
+    def __init__(self, client: Client, metrics: Metrics, concurrency: int = 96) -> None:
         self.client = client
-        self.creates = Limiter(max(1, sandboxes_at_once // 2))
-        self.deletes = Limiter(max(1, sandboxes_at_once // 4))
+        self.creates = Limiter(max(1, concurrency // 2))
+        self.deletes = Limiter(max(1, concurrency // 4))
         self._metrics = metrics
-        # After the API server has rejected blockOwnerDeletion, owner references are sent without it until this time.
-        self._block_owners_from_s = 0.0
+        self._omit_block_owner_deletion_until_s = 0.0  # Set when the API server rejects blockOwnerDeletion.
 
     async def get(self, path: str) -> dict[str, Any] | None:
-        """Return an object by a consistent read, None if the server says that there is none."""
+        """Return an object from a consistent read, or None if it does not exist."""
         try:
             return whole_object(await self.client.get(path), "GET", path)
         except ApiError as error:
@@ -62,21 +61,26 @@ class Api:
     async def list_pod_events(self, namespace: str, reason: str) -> dict[str, PodEvents]:
         """Return the kubelets' Events with this reason in a namespace, by the Pod's UID."""
         path = path_of("", "v1", "events", namespace=namespace)
-        found = dict[str, PodEvents]()
-        for event in await list_objects(self.client, path, {"fieldSelector": f"reason={reason},source=kubelet"}):
+        params = {"fieldSelector": f"reason={reason},source=kubelet"}
+        by_uid: dict[str, PodEvents] = {}
+        for event in await list_objects(self.client, path, params):
             uid = event["involvedObject"].get("uid", "")
-            earlier = found[uid].times if uid in found else 0
-            found[uid] = PodEvents(event.get("message", ""), earlier + (event.get("count") or 1))
-        return found
+            times = event.get("count") or 1
+            if uid in by_uid:
+                times += by_uid[uid].times
+            by_uid[uid] = PodEvents(event.get("message", ""), times)
+        return by_uid
 
     async def create_pod(self, body: dict[str, Any]) -> tuple[dict[str, Any], tuple[str, ...]]:
         """Create a Pod; return it with the server's warnings. An unknown field is rejected, not dropped."""
         warnings: list[str] = []
 
         async def create(pod: dict[str, Any]) -> dict[str, Any]:
-            return whole_object(await self._post_pod(pod, {}, warnings), "POST", pod_path(pod["metadata"]["namespace"]))
+            response = await self._post_pod(pod, {}, warnings)
+            return whole_object(response, "POST", pod_path(pod["metadata"]["namespace"]))
 
-        return await self._write("create", "pods", self._send_owned(body, create)), tuple(warnings)
+        created = await self._write("create", "pods", self._send_owned(body, create))
+        return created, tuple(warnings)
 
     async def try_pod(self, body: dict[str, Any]) -> dict[str, Any]:
         """Create a Pod as a dry run, and return it as it would be stored, but without a resource version."""
@@ -86,32 +90,33 @@ class Api:
         namespace = binding["metadata"]["namespace"]
         name = binding["metadata"]["name"]
         request = self.client.post(pod_path(namespace, name, "binding"), binding)
-        await self._write("create", "pods/binding", _paced(request, self.creates, namespace))
+        await self._write("create", "pods/binding", _send_and_adjust(request, self.creates, namespace))
 
     async def patch_pod_status(self, pod: PodFacts, patch: dict[str, Any]) -> dict[str, Any]:
         """Send a strategic merge patch, which leaves the conditions of others alone."""
         path = pod_path(pod.namespace, pod.name, "status")
         request = self.client.patch(path, patch, content_type=STRATEGIC_MERGE_PATCH)
-        return whole_object(await self._write("patch", "pods/status", request), "PATCH", path)
+        response = await self._write("patch", "pods/status", request)
+        return whole_object(response, "PATCH", path)
 
     async def may(self, verb: str, subresource: str) -> bool:
         """Return whether the operator has this permission for the Pods of all namespaces."""
         spec = {"resourceAttributes": {"verb": verb, "resource": "pods", "subresource": subresource}}
         path = path_of("authorization.k8s.io", "v1", "selfsubjectaccessreviews")
         try:
-            answer = await self.client.post(path, {"spec": spec})
+            review = await self.client.post(path, {"spec": spec})
         except ApiError as error:
             if error.is_definite_refusal:
                 return False
             raise
-        return bool(answer.get("status", {}).get("allowed"))
+        return bool(review.get("status", {}).get("allowed"))
 
     async def delete_pod(
         self, namespace: str, name: str, uid: str, resource_version: int | None = None, *, at_once: bool = False
     ) -> bool:
         """Delete the Pod with this UID (and version). Return False if it is gone, changed or replaced."""
         request = self._delete("pods", pod_path(namespace, name), uid, resource_version, at_once=at_once)
-        return await _paced(request, self.deletes, namespace)
+        return await _send_and_adjust(request, self.deletes, namespace)
 
     async def delete_warm_pod(self, pod: PodFacts, *, at_once: bool = False) -> bool:
         """Delete a warm Pod unless it has changed, for example by a claim. `at_once` skips the grace period."""
@@ -120,7 +125,8 @@ class Api:
 
     async def patch_pod(self, pod: PodFacts, patch: dict[str, Any]) -> dict[str, Any]:
         """Send a merge patch for a Pod. A UID and a version in it are preconditions."""
-        request = self._send_owned(patch, partial(self._patch, pod_path(pod.namespace, pod.name)))
+        path = pod_path(pod.namespace, pod.name)
+        request = self._send_owned(patch, partial(self._patch, path))
         return await self._write("patch", "pods", request)
 
     async def patch_pool_status(self, pool: ApiObject, status: dict[str, Any]) -> dict[str, Any]:
@@ -133,7 +139,8 @@ class Api:
         namespace = body["metadata"]["namespace"]
         name = body["metadata"]["name"]
         if await self.get(configmap_path(namespace, name)) is None:
-            await self._write("create", "configmaps", self._post(configmap_path(namespace), body))
+            request = self._post(configmap_path(namespace), body)
+            await self._write("create", "configmaps", request)
 
     async def patch_configmap(
         self,
@@ -143,13 +150,16 @@ class Api:
     ) -> dict[str, Any]:
         """Change annotations and keys of a ConfigMap. Fails with a conflict unless this version is current."""
         metadata = body["metadata"]
-        changed = {"resourceVersion": metadata["resourceVersion"], "annotations": annotations}
-        patch = {"metadata": changed, "data": data} if data else {"metadata": changed}
+        patch: dict[str, Any] = {
+            "metadata": {"resourceVersion": metadata["resourceVersion"], "annotations": annotations}
+        }
+        if data:
+            patch["data"] = data
         path = configmap_path(metadata["namespace"], metadata["name"])
         return await self._write("patch", "configmaps", self._patch(path, patch))
 
     async def delete_sandbox(self, namespace: str, name: str, uid: str, resource_version: int) -> bool:
-        """Delete this version of the Sandbox of this UID; False if it is gone, or has changed."""
+        """Delete the Sandbox with this UID and version. Return False if it is gone or has changed."""
         return await self._delete("sandboxes", sandbox_path(namespace, name), uid, resource_version)
 
     async def put_sandbox_status(self, metadata: dict[str, Any], status: dict[str, Any]) -> dict[str, Any]:
@@ -163,10 +173,11 @@ class Api:
         return await self._write("update", "sandboxes/status", self._put(path, body))
 
     async def create_capacity(self, body: dict[str, Any]) -> dict[str, Any]:
-        return await self._write("create", "nodecapacities", self._post(capacity_path(), body))
+        request = self._post(capacity_path(), body)
+        return await self._write("create", "nodecapacities", request)
 
     async def delete_capacity(self, name: str, uid: str) -> bool:
-        """Delete the NodeCapacity of this UID; False if it is gone already or another one holds the name."""
+        """Delete the NodeCapacity with this UID. Return False if it is gone or replaced."""
         return await self._delete("nodecapacities", capacity_path(name), uid)
 
     async def patch_capacity_status(self, name: str, patch: dict[str, Any], resource_version: int) -> dict[str, Any]:
@@ -180,7 +191,8 @@ class Api:
         name = body["metadata"]["name"]
         if is_new:
             try:
-                return await self._write("create", NETWORK_POLICIES, self._post(network_policy_path(namespace), body))
+                create = self._post(network_policy_path(namespace), body)
+                return await self._write("create", NETWORK_POLICIES, create)
             except ApiError as error:
                 if not error.already_exists:
                     raise
@@ -188,10 +200,11 @@ class Api:
         path = network_policy_path(namespace, name)
         patch = [{"op": "add", "path": "/spec", "value": body["spec"]}]
         request = self.client.patch(path, patch, content_type=JSON_PATCH)
-        return whole_object(await self._write("patch", NETWORK_POLICIES, request), "PATCH", path)
+        response = await self._write("patch", NETWORK_POLICIES, request)
+        return whole_object(response, "PATCH", path)
 
     async def delete_network_policy(self, namespace: str, name: str, uid: str) -> bool:
-        """Delete the NetworkPolicy of this UID; False if it is gone already or another one holds the name."""
+        """Delete the NetworkPolicy with this UID. Return False if it is gone or replaced."""
         return await self._delete(NETWORK_POLICIES, network_policy_path(namespace, name), uid)
 
     async def create_event(self, namespace: str, body: dict[str, Any]) -> None:
@@ -205,15 +218,16 @@ class Api:
 
     async def _send_owned(self, pod: dict[str, Any], send: Callable[[dict[str, Any]], Awaitable[R]]) -> R:
         """Send a Pod or a patch. Leave out blockOwnerDeletion if the cluster demands a permission that is missing."""
-        if time.monotonic() >= self._block_owners_from_s:
+        if time.monotonic() >= self._omit_block_owner_deletion_until_s:
             try:
                 return await send(pod)
             except ApiError as error:
                 if "cannot set blockOwnerDeletion" not in error.message:
                     raise
-                self._block_owners_from_s = time.monotonic() + _BLOCKING_RETRY_SECONDS
+                self._omit_block_owner_deletion_until_s = time.monotonic() + _BLOCK_OWNER_DELETION_RETRY_SECONDS
         metadata = pod["metadata"]
-        if owners := [{**owner, "blockOwnerDeletion": False} for owner in metadata.get("ownerReferences", ())]:
+        owners = [{**owner, "blockOwnerDeletion": False} for owner in metadata.get("ownerReferences", ())]
+        if owners:
             metadata = {**metadata, "ownerReferences": owners}
         return await send({**pod, "metadata": metadata})
 
@@ -228,7 +242,7 @@ class Api:
         path = pod_path(namespace)
         params = {**params, "fieldValidation": "Strict"}
         request = self.client.request("POST", path, params=params, body=pod, warnings=warnings)
-        return await _paced(request, self.creates, namespace)
+        return await _send_and_adjust(request, self.creates, namespace)
 
     async def _post(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
         return whole_object(await self.client.post(path, body), "POST", path)
@@ -237,7 +251,8 @@ class Api:
         return whole_object(await self.client.patch(path, body), "PATCH", path)
 
     async def _put(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
-        return whole_object(await self.client.put(path, body, {"fieldValidation": "Ignore"}), "PUT", path)
+        response = await self.client.put(path, body, {"fieldValidation": "Ignore"})
+        return whole_object(response, "PUT", path)
 
     async def _delete(
         self, resource: str, path: str, uid: str, resource_version: int | None = None, *, at_once: bool = False
@@ -261,9 +276,9 @@ class Api:
             raise
 
 
-async def _paced(request: Awaitable[R], limiter: Limiter, namespace: str) -> R:
-    """Await a request, and adjust a limiter to how it went."""
-    began = time.monotonic()
+async def _send_and_adjust(request: Awaitable[R], limiter: Limiter, namespace: str) -> R:
+    """Await a request, and adjust the limiter according to its latency and outcome."""
+    began_s = time.monotonic()
     is_busy = False
     webhook_failure = ""
     try:
@@ -275,4 +290,4 @@ async def _paced(request: Awaitable[R], limiter: Limiter, namespace: str) -> R:
             is_busy = failure_of(error) in {Failure.BUSY, Failure.UNANSWERED}
         raise
     finally:
-        limiter.adjust(namespace, time.monotonic() - began, busy=is_busy, webhook_failure=webhook_failure)
+        limiter.adjust(namespace, time.monotonic() - began_s, busy=is_busy, webhook_failure=webhook_failure)

@@ -2,8 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -16,6 +15,7 @@ from sandberth.control.dashboard.history import shares_of
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.sandboxes.controller import SandboxController
+from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.evenness import evenness
 from sandberth.core.nodes.report import Freshness
@@ -27,7 +27,7 @@ _CAPACITY_LANE = "nodecapacities"
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Gauges(Collector):
-    """Collects the metrics of the state, except those of single nodes."""
+    """Collects the metrics of the operator's state, except the per-node ones."""
 
     state: State
     reconciler: SandboxController
@@ -46,54 +46,74 @@ class Gauges(Collector):
         yield from self._sandboxes()
         yield self._pools()
         yield from self._queues()
+        yield from self._limiters()
         yield from self._nodes()
+        yield from self._imbalance()
         yield from self._problems()
 
     def _sandboxes(self) -> Iterator[Metric]:
-        phases = self.phase_counts.phases
-        yield _by(
-            "sandberth_sandboxes", "Sandboxes, by phase.", "phase", [(p, phases[p]) for p in (NEW, *map(str, Phase))]
-        )
-        reasons = [str(each) for each in PlacedReason if each not in {PlacedReason.PLACED, PlacedReason.SUSPENDED}]
+        phases = [NEW, *(phase.value for phase in Phase)]
+        by_phase = [(phase, self.phase_counts.phases[phase]) for phase in phases]
+        yield _labeled_gauge("sandberth_sandboxes", "Sandboxes, by phase.", "phase", by_phase)
+
+        not_waiting = {PlacedReason.PLACED, PlacedReason.SUSPENDED}
+        reasons = [reason.value for reason in PlacedReason if reason not in not_waiting]
         counts = dict.fromkeys(reasons, 0)
-        waits = dict.fromkeys(reasons, 0.0)
+        longest_waits = dict.fromkeys(reasons, 0.0)
         for reason, count, longest in self.phase_counts.waiting():
             counts[reason] = count
-            waits[reason] = longest
-        text = "Pending Sandboxes, by the reason of their condition Placed."
-        yield _by("sandberth_sandboxes_waiting", text, "reason", counts.items())
-        text = "Longest current wait of a Sandbox, by reason."
-        yield _by("sandberth_longest_wait_seconds", text, "reason", waits.items())
+            longest_waits[reason] = longest
+        yield _labeled_gauge(
+            "sandberth_sandboxes_waiting",
+            "Pending Sandboxes, by the reason of their condition Placed.",
+            "reason",
+            counts.items(),
+        )
+        yield _labeled_gauge(
+            "sandberth_longest_wait_seconds",
+            "Longest current wait of a Sandbox, by reason.",
+            "reason",
+            longest_waits.items(),
+        )
 
     def _pools(self) -> Metric:
         statuses = [pool.status for pool in self.state.stores.pools]
-        counts = [(state, sum(getattr(each, state) for each in statuses)) for state in ("ready", "starting", "used")]
-        return _by("sandberth_pool_pods", "Pods of all pools, by state.", "state", counts)
+        counts = [
+            ("ready", sum(status.ready for status in statuses)),
+            ("starting", sum(status.starting for status in statuses)),
+            ("used", sum(status.used for status in statuses)),
+        ]
+        return _labeled_gauge("sandberth_pool_pods", "Pods of all pools, by state.", "state", counts)
 
     def _queues(self) -> Iterator[Metric]:
         waits = self.reconciler.queue.waits()
-        nodes = self.capacities.queue.waits().values()
-        waits[_CAPACITY_LANE] = sum(count for count, _ in nodes), max((longest for _, longest in nodes), default=0.0)
-        yield _by(
+        # All lanes of the NodeCapacity queue are reported as one.
+        capacity_waits = self.capacities.queue.waits().values()
+        capacity_count = sum(count for count, _ in capacity_waits)
+        capacity_longest = max((longest for _, longest in capacity_waits), default=0.0)
+        waits[_CAPACITY_LANE] = (capacity_count, capacity_longest)
+        yield _labeled_gauge(
             "sandberth_queue_length",
             "Objects that wait for a worker.",
             "lane",
             [(lane, count) for lane, (count, _) in waits.items()],
         )
-        yield _by(
+        yield _labeled_gauge(
             "sandberth_queue_oldest_seconds",
             "Longest current wait for a worker.",
             "lane",
             [(lane, longest) for lane, (_, longest) in waits.items()],
         )
+
+    def _limiters(self) -> Iterator[Metric]:
         limiters = (("create", self.state.api.creates), ("delete", self.state.api.deletes))
-        yield _by(
+        yield _labeled_gauge(
             "sandberth_pace_limit",
             "Concurrency limit for Pod requests; it adapts to the API server's responses.",
             "verb",
             [(verb, int(limiter.limit)) for verb, limiter in limiters],
         )
-        yield _by(
+        yield _labeled_gauge(
             "sandberth_pace_under_way",
             "Pod requests in flight.",
             "verb",
@@ -102,11 +122,11 @@ class Gauges(Collector):
 
     def _nodes(self) -> Iterator[Metric]:
         state = self.state
-        now_s = self.state.now_s()
+        now_s = state.now_s()
         accounts = list(state.ledger.accounts())
         eligible = [node.account for node in state.fleet.nodes.values() if node.unschedulable_reason is None]
-        fresh = sum(now_s <= account.last_report.counts_until_s for account in eligible)
-        yield _by(
+        fresh = sum(1 for account in eligible if now_s <= account.last_report.counts_until_s)
+        yield _labeled_gauge(
             "sandberth_nodes",
             "Nodes, by eligibility.",
             "state",
@@ -117,7 +137,7 @@ class Gauges(Collector):
             ],
         )
         freshness = [account.freshness(now_s) for account in accounts]
-        yield _by(
+        yield _labeled_gauge(
             "sandberth_node_reports",
             "Nodes, by how far their last report can be trusted.",
             "freshness",
@@ -127,45 +147,47 @@ class Gauges(Collector):
         yield _gauge("sandberth_creates_in_progress", "Creates without a response.", in_progress)
         zombies = sum(account.zombies for account in accounts)
         yield _gauge("sandberth_zombies", "Sandboxes reported by a node although their Pod is gone.", zombies)
-        drift = dict.fromkeys((AccountingMode.METRICS, AccountingMode.IN_PROGRESS, AccountingMode.OPTIMISTIC), 0)
-        for account, known in zip(accounts, freshness, strict=True):
-            if known in {Freshness.FRESH, Freshness.USAGE_EXPIRED}:
-                exact = account.reconciled.cpu_millicores
-                for mode in drift:
-                    drift[mode] += abs(account.accounted(mode, now_s).cpu_millicores - exact)
-        yield _by(
+        with_recent_report = [
+            account
+            for account, kind in zip(accounts, freshness, strict=True)
+            if kind in {Freshness.FRESH, Freshness.USAGE_EXPIRED}
+        ]
+        drift = _drift_millicores(with_recent_report, now_s)
+        yield _labeled_gauge(
             "sandberth_ledger_drift_cpu_cores",
             "CPU by which an accounting mode differs from the reconciled one, summed over the nodes.",
             "view",
-            [(str(mode), amount / 1000) for mode, amount in drift.items()],
+            [(str(mode), millicores / 1000) for mode, millicores in drift.items()],
         )
-        even = evenness((), shares_of(self.state.fleet))
+
+    def _imbalance(self) -> Iterator[Metric]:
+        balance = evenness((), shares_of(self.state.fleet))
         yield _gauge(
             "sandberth_imbalance_cv",
             "Coefficient of variation of the allocated CPU share of schedulable nodes.",
-            even.cv_allocated,
+            balance.cv_allocated,
         )
         yield _gauge(
             "sandberth_imbalance_max_over_mean",
             "The fullest node's share of CPU over the mean share; 1 if all are equal.",
-            even.max_over_mean,
+            balance.max_over_mean,
         )
 
     def _problems(self) -> Iterator[Metric]:
         stores = self.state.stores
-        yield _by(
+        yield _labeled_gauge(
             "sandberth_flag_values_wrong",
             "Keys of the flags' ConfigMap that are wrong now, by kind.",
             "kind",
             self.flags.wrong.items(),
         )
-        yield _counts(
+        yield _labeled_counter(
             "sandberth_listener_errors",
             "Changes that a part of the operator failed on.",
             "stream",
             [(name, store.listener_errors) for name, store in stores.by_resource.items()],
         )
-        yield _counts(
+        yield _labeled_counter(
             "sandberth_work_errors",
             "Work items that were retried after an internal error.",
             "queue",
@@ -174,8 +196,9 @@ class Gauges(Collector):
                 (_CAPACITY_LANE, self.capacities.queue.failures),
             ],
         )
-        unreadable = {"Node": 0, "NodeCapacity": 0, "Sandbox": 0, **stores.unreadable, "Pod": self.pods.undecodable}
-        yield _counts(
+        unreadable = {kind: stores.unreadable[kind] for kind in ("Node", "NodeCapacity", "Sandbox")}
+        unreadable["Pod"] = self.pods.undecodable
+        yield _labeled_counter(
             "sandberth_unreadable_objects",
             "Object versions that were partly or wholly unreadable; the log names them.",
             "kind",
@@ -183,17 +206,29 @@ class Gauges(Collector):
         )
 
 
-def _gauge(name: str, text: str, value: float) -> Metric:
-    return GaugeMetricFamily(name, text, value=float(value))
+def _drift_millicores(accounts: Iterable[Account], now_s: float) -> dict[AccountingMode, int]:
+    """Return how far the other accounting modes differ from ID reconciliation, summed over the nodes."""
+    drift = {AccountingMode.METRICS: 0, AccountingMode.IN_PROGRESS: 0, AccountingMode.OPTIMISTIC: 0}
+    for account in accounts:
+        exact = account.reconciled.cpu_millicores
+        for mode in drift:
+            drift[mode] += abs(account.accounted(mode, now_s).cpu_millicores - exact)
+    return drift
 
 
-def _by(
-    name: str, text: str, label: str, values: Iterable[tuple[str, float]], kind: type[Any] = GaugeMetricFamily
-) -> Metric:
-    family = kind(name, text, labels=[label])
-    for key, value in values:
-        family.add_metric([key], float(value))
-    return cast("Metric", family)
+def _gauge(name: str, help_text: str, value: float) -> Metric:
+    return GaugeMetricFamily(name, help_text, value=float(value))
 
 
-_counts = partial(_by, kind=CounterMetricFamily)
+def _labeled_gauge(name: str, help_text: str, label: str, values: Iterable[tuple[str, float]]) -> Metric:
+    family = GaugeMetricFamily(name, help_text, labels=[label])
+    for label_value, value in values:
+        family.add_metric([label_value], float(value))
+    return family
+
+
+def _labeled_counter(name: str, help_text: str, label: str, values: Iterable[tuple[str, float]]) -> Metric:
+    family = CounterMetricFamily(name, help_text, labels=[label])
+    for label_value, value in values:
+        family.add_metric([label_value], float(value))
+    return family

@@ -45,15 +45,15 @@ from sandberth.kube.api.retries import pause_seconds
 from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
-_SILENCE_LIMIT_SECONDS = 300.0
-_MAX_MISSED = 3
-_EVENTS_SECONDS = 1.0
-_HEALTH_SECONDS = 0.5
+_MAX_POD_WATCH_SILENCE_SECONDS = 300.0
+_MAX_RESYNCS_WITH_MISSED_CHANGES = 3
+_EVENT_INTERVAL_SECONDS = 1.0
+_HEALTH_REVIEW_INTERVAL_SECONDS = 0.5
 _CLOCK_CHECK_SECONDS = 1.0
-_KOPF_STEADY_SECONDS = 60.0
+_KOPF_BACKOFF_RESET_SECONDS = 60.0
 _MAX_KOPF_PAUSE_SECONDS = 2.0
-_FINISH_SECONDS = 1.0
-_RELEASE_SECONDS = 1.0
+_DRAIN_TIMEOUT_SECONDS = 1.0
+_RELEASE_TIMEOUT_SECONDS = 1.0
 
 
 class Controller(Protocol):
@@ -90,24 +90,28 @@ class Operator:
         metrics = metrics or Metrics()
         self.settings = settings
         self.leadership = leadership
-        self.state = State(settings, Api(client, metrics, settings.concurrency), metrics, rng=Random(settings.seed))
+        api = Api(client, metrics, settings.concurrency)
+        self.state = State(settings, api, metrics, rng=Random(settings.seed))
         self._handlers = EventHandlers(self.state)
         self._handlers.connect()
+
         self.sandboxes = SandboxController(self.state, self._handlers)
         self.nodes = NodeController(self.state, self._handlers, lambda: self._phase_counts.phases[NEW])
         self.pools = PoolController(self.state, self._handlers, self.sandboxes.waits)
         self.network = NetworkController(self.state)
         self._controllers: list[Controller] = [self.sandboxes, self.nodes, self.pools, self.network]
+
         self.flags = FlagSource(self.state, self._handlers.notify_flags_change)
         self.resync = Resync(self.state, self.flags)
         self.election: Election | None = None
-        if leadership.is_elected:
+        if leadership.uses_election:
             timing = Timing(settings.lease_duration_seconds)
             self.election = Election(lease_client, settings.namespace, leadership, timing, metrics)
         stores = self.state.stores
         self.pods: Informer[PodFacts] = Informer(
             client, pod_path(), stores.pods, self._handlers.decode_pod, idle_seconds=kopfrunner.IDLE_SECONDS
         )
+
         self._phase_counts = PhaseCounts(self.state.now_s)
         stores.sandboxes.subscribe(self._phase_counts.apply)
         capacities = self.nodes.capacities
@@ -119,11 +123,12 @@ class Operator:
         self.page: Page | None = None
         if settings.dashboard_port:
             self.page = Page(self.state, role=self._role, leader=self._leader, queues=self._queues)
+
         self._access = access
         self._on_kopf_started = on_kopf_started
         self._is_synced = False
         self._is_active = False
-        self._work: list[asyncio.Task[None]] = []
+        self._controller_tasks: list[asyncio.Task[None]] = []
 
     async def run(self) -> None:
         """Serve until cancelled. Raises if an essential task ends; the process must then restart."""
@@ -136,20 +141,7 @@ class Operator:
             async with asyncio.TaskGroup() as group:
                 if self.page is not None:
                     group.create_task(self.page.record_history(), name="page")
-                await self.resync.read_all()
-                await self.resync.retry_until_success(self.network.read, "namespaces and NetworkPolicies")
-                group.create_task(self.network.watch(), name="network")
-                # Watch Pods only after listing Sandboxes, because decoding a Pod looks up its owner Sandbox.
-                group.create_task(self.pods.run(), name="pods")
-                await self.pods.synced()
-                self.state.warm.end_former_attempts()
-                self._is_synced = True
-                LOG.info(
-                    "Ready: %d nodes, %d Sandboxes, %d Pods known.",
-                    len(self.state.fleet.nodes),
-                    len(self.state.stores.sandboxes),
-                    len(self.state.stores.pods),
-                )
+                await self._sync_cache(group)
                 group.create_task(self.resync.run(), name="resync")
                 group.create_task(self.resync.poll_for_pools(), name="pools")
                 group.create_task(self._run_kopf(), name="kopf")
@@ -167,17 +159,34 @@ class Operator:
         """Finish running work, stop writing and release the Lease, within two seconds."""
         for controller in self._controllers:
             controller.close()
-        unfinished = [task for task in self._work if not task.done()]
+        unfinished = [task for task in self._controller_tasks if not task.done()]
         if unfinished:
-            await asyncio.wait(unfinished, timeout=_FINISH_SECONDS)
+            await asyncio.wait(unfinished, timeout=_DRAIN_TIMEOUT_SECONDS)
         self.leadership.end()
         if self.election is None:
             return
         try:
-            async with asyncio.timeout(_RELEASE_SECONDS):
+            async with asyncio.timeout(_RELEASE_TIMEOUT_SECONDS):
                 await self.election.release()
         except TimeoutError:
             LOG.warning("The Lease was not released in time, so others wait until it expires.")
+
+    async def _sync_cache(self, group: asyncio.TaskGroup) -> None:
+        """Fill the cache, and start the watches that kopf does not run."""
+        await self.resync.read_all()
+        await self.resync.retry_until_success(self.network.read, "namespaces and NetworkPolicies")
+        group.create_task(self.network.watch(), name="network")
+        # Watch Pods only after listing Sandboxes, because decoding a Pod looks up its owner Sandbox.
+        group.create_task(self.pods.run(), name="pods")
+        await self.pods.synced()
+        self.state.warm.end_former_attempts()
+        self._is_synced = True
+        LOG.info(
+            "Ready: %d nodes, %d Sandboxes, %d Pods known.",
+            len(self.state.fleet.nodes),
+            len(self.state.stores.sandboxes),
+            len(self.state.stores.pods),
+        )
 
     async def _catch_up(self) -> None:
         """Wait until the cache has everything that was stored before this process became the leader.
@@ -196,21 +205,24 @@ class Operator:
         clock_offset_s = self._clock_offset_s()
         self._enqueue_everything()
         LOG.info("At work.")
-        self._work = [group.create_task(each.run(), name=type(each).__name__) for each in self._controllers]
+        self._controller_tasks = [
+            group.create_task(controller.run(), name=type(controller).__name__) for controller in self._controllers
+        ]
         group.create_task(publish_flags(self.state, self.flags), name="flags")
         group.create_task(self._send_events(), name="events")
         group.create_task(self._review_health(), name="health")
-        group.create_task(self._watch_the_clock(clock_offset_s), name="clock")
+        group.create_task(self._detect_clock_jumps(clock_offset_s), name="clock")
 
     async def _run_kopf(self) -> None:
         """Restart kopf whenever a watch error or a 410 response stops it."""
-        ends = 0
+        registrations = [self.flags.register] + [controller.register for controller in self._controllers]
+        restarts = 0
         while True:
             began_s = self.state.now_s()
             self.resync.pools_appeared.clear()
             try:
                 await kopfrunner.run(
-                    [self.flags.register, *(controller.register for controller in self._controllers)],
+                    registrations,
                     self._access,
                     self.settings,
                     started=self._on_kopf_started,
@@ -218,12 +230,17 @@ class Operator:
                     cached_versions=self.resync.listed_versions,
                     stop=self.resync.pools_appeared,
                 )
-                why = "SandboxPools can be watched now" if self.resync.pools_appeared.is_set() else "it gave no reason"
+                if self.resync.pools_appeared.is_set():
+                    reason = "SandboxPools can be watched now"
+                else:
+                    reason = "it gave no reason"
             except Exception as error:  # noqa: BLE001 - kopf has no base exception, so catch everything.
-                why = f"{type(error).__name__}: {error}"
-            ends = ends + 1 if self.state.now_s() - began_s < _KOPF_STEADY_SECONDS else 1
-            pause = pause_seconds(ends, self.state.rng, first=0.3, longest=_MAX_KOPF_PAUSE_SECONDS)
-            LOG.warning("kopf ended (%s); its watches restart in %.1f s.", why, pause)
+                reason = f"{type(error).__name__}: {error}"
+            if self.state.now_s() - began_s >= _KOPF_BACKOFF_RESET_SECONDS:
+                restarts = 0
+            restarts += 1
+            pause = pause_seconds(restarts, self.state.rng, first=0.3, longest=_MAX_KOPF_PAUSE_SECONDS)
+            LOG.warning("kopf ended (%s); its watches restart in %.1f s.", reason, pause)
             self.state.metrics.shell_restarts.inc()
             await asyncio.sleep(pause)
             await self.resync.read_all()  # kopf watches only the resources that are served when it starts.
@@ -236,20 +253,20 @@ class Operator:
         """Return how far the wall clock is ahead of the monotonic clock."""
         return self.state.wall_s() - self.state.now_s()
 
-    async def _watch_the_clock(self, offset_s: float) -> None:
+    async def _detect_clock_jumps(self, offset_s: float) -> None:
         """Requeue everything when the wall clock jumps, because timers use the monotonic clock."""
         while True:
             await asyncio.sleep(_CLOCK_CHECK_SECONDS)
-            step = self._clock_offset_s() - offset_s
-            if abs(step) > _CLOCK_CHECK_SECONDS:
-                LOG.warning("The clock jumped by %+.0f s.", step)
-                offset_s += step
+            jump_seconds = self._clock_offset_s() - offset_s
+            if abs(jump_seconds) > _CLOCK_CHECK_SECONDS:
+                LOG.warning("The clock jumped by %+.0f s.", jump_seconds)
+                offset_s += jump_seconds
                 self._enqueue_everything()
 
     async def _review_health(self) -> None:
         while True:
             self._handlers.review_health()
-            await asyncio.sleep(_HEALTH_SECONDS)
+            await asyncio.sleep(_HEALTH_REVIEW_INTERVAL_SECONDS)
 
     async def _send_events(self) -> None:
         """Send due Events once a second, in a separate task so that failures delay nothing else."""
@@ -259,18 +276,23 @@ class Operator:
                 await self.state.events.post(self.state.api, self.state.metrics, self.state.now_s())
             except Exception:  # An Event that cannot be sent must not stop the operator.
                 LOG.exception("Sending Events failed.")
-            await asyncio.sleep(_EVENTS_SECONDS)
+            await asyncio.sleep(_EVENT_INTERVAL_SECONDS)
 
     # --- dashboard ---
 
     def _role(self) -> str:
         if self._is_active and self.leadership.holds:
             return "leading"
-        return "starting" if not self._is_synced or self.leadership.holds else "standby"
+        if self._is_synced and not self.leadership.holds:
+            return "standby"
+        return "starting"
 
     def _leader(self) -> str:
-        # The Lease holder's identity is <Pod name>_<UUID>, and the dashboard shows only the Pod name.
-        return "" if self.election is None else self.election.holder.rpartition("_")[0]
+        if self.election is None:
+            return ""
+        # The Lease holder's identity is <Pod name>_<UUID>.
+        pod_name, _, _ = self.election.holder.rpartition("_")
+        return pod_name
 
     def _queues(self) -> Queues:
         return Queues(queued=len(self.sandboxes.queue), waiting=len(self.sandboxes.waits.for_node))
@@ -282,15 +304,18 @@ class Operator:
             return self.resync.obstacle or self.pods.obstacle or "the first lists are not complete"
         if self.election is not None and self.election.problem is not None:
             return self.election.problem
-        if self.pods.is_unserved or (self.pods.seconds_blind() > BLIND_SECONDS and not self.pods.is_unanswered):
+        if self.pods.is_unserved:
+            return self.pods.obstacle
+        # An unreachable API server says nothing about this replica, so only failures with a response count.
+        if self.pods.seconds_blind() > BLIND_SECONDS and not self.pods.is_unanswered:
             return self.pods.obstacle
         return self.resync.unserved or self.resync.access.problem()
 
     def _liveness_problem(self) -> str | None:
         silence = self.pods.seconds_since_activity()
-        if self._is_synced and silence > _SILENCE_LIMIT_SECONDS:
+        if self._is_synced and silence > _MAX_POD_WATCH_SILENCE_SECONDS:
             return f"the stream of {self.pods.path} has been silent for {silence:.0f} s"
-        if self.resync.missed_in_a_row() >= _MAX_MISSED:
+        if self.resync.missed_in_a_row() >= _MAX_RESYNCS_WITH_MISSED_CHANGES:
             return "a stream of kopf has missed changes several times in a row"
         return None
 

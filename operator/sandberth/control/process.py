@@ -24,9 +24,9 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
 
 LOG = logging.getLogger(__name__)
-_GRACE_SECONDS = 1.0
-# The API server gives up on a write after 34 s. Only its answer says that a webhook hung and nothing was stored.
-_REQUEST_SECONDS = 36.0
+_SHUTDOWN_TIMEOUT_SECONDS = 1.0
+# The API server gives up on a write after 34 s. Only its response shows that a webhook hung and nothing was stored.
+_REQUEST_TIMEOUT_SECONDS = 36.0
 _LEASE_CONNECTIONS = 2
 # API server connections for requests other than Pod creates and deletes: watches, lists, node statuses and Events.
 _OTHER_CONNECTIONS = 16
@@ -41,8 +41,9 @@ class JsonFormatter(logging.Formatter):
     """Formats each log record as one line of JSON."""
 
     def format(self, record: logging.LogRecord) -> str:
+        timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         entry = {
-            "time": time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{int(record.msecs):03d}Z",
+            "time": f"{timestamp}.{int(record.msecs):03d}Z",
             "level": record.levelname.lower(),
             "logger": record.name,
             "message": record.getMessage(),
@@ -56,8 +57,10 @@ def set_up_logging(*, json_logs: bool, debug: bool = False) -> None:
     """Log to stderr, as text or as JSON."""
     handler = logging.StreamHandler()
     handler.addFilter(RepeatFilter())
-    text = logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
-    handler.setFormatter(JsonFormatter() if json_logs else text)
+    if json_logs:
+        handler.setFormatter(JsonFormatter())
+    else:
+        handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler], force=True)
     if debug:  # Not for libraries, which may log whole objects with their variables.
         logging.getLogger("sandberth").setLevel(logging.DEBUG)
@@ -83,18 +86,21 @@ async def _run(settings: Settings) -> int:
     access = cluster_access(settings.kubeconfig)
     stopped = asyncio.Event()
     leadership = Leadership(elected=settings.lease_duration_seconds > 0)
-    lease_limit = Timing(settings.lease_duration_seconds).call_seconds
+    lease_timeout_seconds = Timing(settings.lease_duration_seconds).call_seconds
     metrics = Metrics()
     async with (
         Client(
             access,
             connections=HANGING_FACTOR * settings.concurrency + _OTHER_CONNECTIONS,
-            timeout_seconds=_REQUEST_SECONDS,
+            timeout_seconds=_REQUEST_TIMEOUT_SECONDS,
             before_write=leadership.check,
             answered=metrics.count_response,
         ) as client,
         Client(
-            access, connections=_LEASE_CONNECTIONS, timeout_seconds=lease_limit, answered=metrics.count_response
+            access,
+            connections=_LEASE_CONNECTIONS,
+            timeout_seconds=lease_timeout_seconds,
+            answered=metrics.count_response,
         ) as lease_client,
     ):
         operator = Operator(
@@ -107,34 +113,39 @@ async def _run(settings: Settings) -> int:
             on_kopf_started=lambda: stop_on_signals(stopped),
         )
         stop_on_signals(stopped)
-        running = asyncio.create_task(operator.run(), name="operator")
-        stopping = asyncio.create_task(stopped.wait(), name="signal")
-        tidying = asyncio.create_task(trim_periodically(), name="memory")
-        await asyncio.wait({running, stopping}, return_when=asyncio.FIRST_COMPLETED)
-        tidying.cancel()
-        if not stopped.is_set():
-            stopping.cancel()
-            await operator.step_down()
-            return _log_failure(running)
-        LOG.info("Stopping.")
+        return await _run_until_stopped(operator, stopped)
+
+
+async def _run_until_stopped(operator: Operator, stopped: asyncio.Event) -> int:
+    """Run the operator until it fails or `stopped` is set, and return the exit code."""
+    running = asyncio.create_task(operator.run(), name="operator")
+    stopping = asyncio.create_task(stopped.wait(), name="signal")
+    trimming = asyncio.create_task(trim_periodically(), name="memory")
+    await asyncio.wait({running, stopping}, return_when=asyncio.FIRST_COMPLETED)
+    trimming.cancel()
+    if not stopped.is_set():
+        stopping.cancel()
         await operator.step_down()
-        running.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await asyncio.wait({running}, timeout=_GRACE_SECONDS)
-        if not running.done():
-            # Exit at once: kopf takes many seconds to stop, and every step of the operator can be interrupted safely.
-            logging.shutdown()
-            os._exit(0)
+        _log_failure(running.exception())
+        return 1
+
+    LOG.info("Stopping.")
+    await operator.step_down()
+    running.cancel()
+    with contextlib.suppress(asyncio.CancelledError):
+        await asyncio.wait({running}, timeout=_SHUTDOWN_TIMEOUT_SECONDS)
+    if not running.done():
+        # Exit at once: kopf takes many seconds to stop, and every step of the operator can be interrupted safely.
+        logging.shutdown()
+        os._exit(0)
     return 0
 
 
-def _log_failure(running: asyncio.Task[None]) -> int:
-    error = running.exception()
+def _log_failure(error: BaseException | None) -> None:
     if isinstance(error, SandberthError):
         LOG.critical("The operator exits: %s", error)
-        return 1
-    LOG.critical("The operator exits after an error and must be restarted.", exc_info=error)
-    return 1
+    else:
+        LOG.critical("The operator exits after an error and must be restarted.", exc_info=error)
 
 
 def stop_on_signals(stopped: asyncio.Event) -> None:

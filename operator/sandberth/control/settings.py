@@ -1,4 +1,4 @@
-"""The start options of the operator and the scheduler extender."""
+"""The startup options of the operator and the scheduler extender."""
 
 from dataclasses import dataclass
 from pathlib import Path

@@ -36,7 +36,7 @@ async def operator(server: ScriptedServer) -> AsyncIterator[Operator]:
 async def test_operator_is_not_ready_while_listing_sandboxes_keeps_failing(server, operator):
     resync = operator.resync
     operator._is_synced = True
-    answers = []
+    readiness = []
     for now_s, answer in (
         (0, b"no list"),
         (20, b"no list"),
@@ -45,10 +45,11 @@ async def test_operator_is_not_ready_while_listing_sandboxes_keeps_failing(serve
     ):
         resync.access._now_s = lambda now_s=now_s: now_s
         server.answer(answer)
-        await resync._resync(resync._streams[-1], is_round=True)
-        answers.append((operator._readiness_problem() or "ready").partition(":")[0])
+        await resync._resync(resync._streams[-1], is_periodic=True)
+        problem = operator._readiness_problem() or "ready"
+        readiness.append(problem.partition(":")[0])
 
-    assert answers == ["ready", "ready", "sandboxes cannot be read", "ready"]
+    assert readiness == ["ready", "ready", "sandboxes cannot be read", "ready"]
 
 
 async def test_operator_is_not_ready_while_listing_pods_keeps_failing(
@@ -65,17 +66,17 @@ async def test_operator_is_not_ready_while_listing_pods_keeps_failing(
 
     running = asyncio.create_task(informer.run())
     async with asyncio.timeout(60):
-        while informer.errors < 2:  # noqa: ASYNC110 - nothing announces it
+        while informer.errors < 2:  # noqa: ASYNC110 - There is no event to wait for.
             await asyncio.sleep(0.01)
     early = operator._readiness_problem()
     now_s += 31.0
     late = operator._readiness_problem()
     monkeypatch.setattr(informer, "_was_unreachable", True)
-    away = operator._readiness_problem()
+    while_unreachable = operator._readiness_problem()
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
-    assert away is None, "an API server that is away says nothing about this operator"
+    assert while_unreachable is None, "an unreachable API server says nothing about this operator"
     assert early is None
     assert late is not None
     assert "cannot be read: no list" in late
@@ -170,20 +171,20 @@ async def test_dashboard_shows_whether_this_replica_leads_and_which_replica_is_t
             process = json.loads(operator.page.compose())["process"]
             return process["role"], process["leader"]
 
-        parts = [role_and_leader()]
+        shown = [role_and_leader()]
         operator._is_synced = True
         assert operator.election is not None
         operator.election._body = {"spec": {"holderIdentity": "sandberth-operator-b_4ff4c0de"}}
-        parts.append(role_and_leader())
+        shown.append(role_and_leader())
         leadership.extend(now_s + 10)
-        parts.append(role_and_leader())
+        shown.append(role_and_leader())
         operator._is_active = True
-        parts.append(role_and_leader())
+        shown.append(role_and_leader())
         now_s += 11
-        parts.append(role_and_leader())
+        shown.append(role_and_leader())
 
     leader = "sandberth-operator-b"
-    assert parts == [
+    assert shown == [
         ("starting", ""),
         ("standby", leader),
         ("starting", leader),
@@ -197,11 +198,11 @@ async def test_dashboard_is_off_without_a_port(operator: Operator) -> None:
 
 
 def begin_work(operator: Operator) -> asyncio.Task[None]:
-    async def works() -> None:
+    async def work() -> None:
         async with asyncio.TaskGroup() as group:
             operator._begin_work(group)
 
-    return asyncio.create_task(works())
+    return asyncio.create_task(work())
 
 
 async def test_operator_logs_a_clock_jump_that_happens_right_after_it_starts_reconciling(operator, monkeypatch, caplog):
@@ -216,7 +217,7 @@ async def test_operator_logs_a_clock_jump_that_happens_right_after_it_starts_rec
     working = begin_work(operator)
     try:
         async with asyncio.timeout(10):
-            while "The clock jumped by -3600 s" not in caplog.text:  # noqa: ASYNC110 - nothing announces it
+            while "The clock jumped by -3600 s" not in caplog.text:  # noqa: ASYNC110 - There is no event to wait for.
                 await asyncio.sleep(0.01)
     finally:
         working.cancel()
@@ -238,7 +239,7 @@ async def test_error_while_recording_events_does_not_stop_the_operator(
         sent.set()
 
     monkeypatch.setattr(manager, "report_long_waits", report)
-    monkeypatch.setattr(manager, "_EVENTS_SECONDS", 0.01)
+    monkeypatch.setattr(manager, "_EVENT_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(state.api, "create_event", create)
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.record(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
@@ -247,11 +248,11 @@ async def test_error_while_recording_events_does_not_stop_the_operator(
     waiting = asyncio.create_task(sent.wait())
     async with asyncio.timeout(60):
         await asyncio.wait({working, waiting}, return_when=asyncio.FIRST_COMPLETED)
-    is_at_work = not working.done()
+    is_running = not working.done()
     working.cancel()
     await asyncio.gather(working, return_exceptions=True)
 
-    assert is_at_work
+    assert is_running
     assert "ValueError: odd" in caplog.text
 
 
@@ -262,7 +263,7 @@ async def test_hanging_event_request_does_not_delay_node_status_writes(
     asked = asyncio.Event()
     written = asyncio.Event()
 
-    async def hangs(*_: Any) -> None:
+    async def hang(*_: Any) -> None:
         asked.set()
         await asyncio.Event().wait()
 
@@ -270,7 +271,7 @@ async def test_hanging_event_request_does_not_delay_node_status_writes(
         written.set()
         return False
 
-    monkeypatch.setattr(state.api, "create_event", hangs)
+    monkeypatch.setattr(state.api, "create_event", hang)
     monkeypatch.setattr(operator.nodes.capacities, "write_view", write_view)
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.record(state.metrics, state.now_s(), about, "InvalidFlag", "no number")

@@ -95,7 +95,7 @@ class LeaseCandidate:
 
     def advance(self, now_s: float) -> Step:
         if self.leads:
-            return self._next_of_leader(now_s)
+            return self._advance_as_leader(now_s)
         if now_s < self._next_try_s:
             return Sleep(self._next_try_s - now_s)
         if not self._is_current:
@@ -111,16 +111,21 @@ class LeaseCandidate:
         """Record the response to a read; None if there is no Lease."""
         if not self._was_read or record != self._record:
             # If the Lease was deleted, its last holder may still act as the leader, so wait for a full Lease duration.
-            last = record or self._record
-            held = last is not None and last.holder != ""
-            self._expiry_s = now_s + (last.duration_seconds if last is not None and held else 0.0)
-        self._was_read = self._is_current = True
+            last_known = record or self._record
+            if last_known is not None and last_known.holder != "":
+                self._expiry_s = now_s + last_known.duration_seconds
+            else:
+                self._expiry_s = now_s
+        self._was_read = True
+        self._is_current = True
         self._record = record
 
     def record_write(self, record: Record, sent_at_s: float) -> None:
         """Record a write that its response or a later read confirmed. `sent_at_s` is from before it was sent."""
         self._record = record
-        self._was_read = self._is_current = self.leads = True
+        self._was_read = True
+        self._is_current = True
+        self.leads = True
         self.valid_until_s = sent_at_s + self.timing.deadline_seconds
         self._next_try_s = sent_at_s + self.timing.renew_seconds
 
@@ -129,7 +134,7 @@ class LeaseCandidate:
         self._is_current = False
         self._next_try_s = now_s + self.timing.retry_seconds
 
-    def _next_of_leader(self, now_s: float) -> Step:
+    def _advance_as_leader(self, now_s: float) -> Step:
         if now_s >= self.valid_until_s:
             return Leave("the Lease could not be renewed in time")
         if now_s < self._next_try_s:
@@ -142,4 +147,6 @@ class LeaseCandidate:
 
     def _is_free(self, now_s: float) -> bool:
         """Return whether the Lease is released, expired by our clock, or ours after an unanswered write."""
-        return (self._record is not None and self._record.holder in {"", self.identity}) or now_s >= self._expiry_s
+        if self._record is not None and self._record.holder in {"", self.identity}:
+            return True
+        return now_s >= self._expiry_s

@@ -14,7 +14,7 @@ from uuid import uuid4
 
 from sandberth.control.leaderelection.candidate import LeaseCandidate, Leave, Read, Record, Sleep, Timing, Write
 from sandberth.control.leaderelection.leadership import Leadership, clock
-from sandberth.control.leaderelection.watchdog import leave_at_once, watch
+from sandberth.control.leaderelection.watchdog import leave_at_once, start_watchdog
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
@@ -26,8 +26,8 @@ LOG = logging.getLogger(__name__)
 _API_VERSION = "coordination.k8s.io/v1"
 # A released Lease gets this duration because the API server rejects 0. The value delays nobody, because a Lease without
 # a holder can be taken at once.
-_RELEASED_SECONDS = 1
-_RELEASES = 3
+_RELEASED_DURATION_SECONDS = 1
+_MAX_RELEASE_ATTEMPTS = 3
 
 
 def new_identity() -> str:
@@ -67,13 +67,14 @@ class Election:
         self._is_failing = False
         self._sent_at_s = 0.0
         # The renewTime of our last write, used to recognise that write when the Lease is read. It is empty at first.
-        self._sent_time = ""
+        self._sent_renew_time = ""
         self._task: asyncio.Task[None] | None = None
 
     @property
     def holder(self) -> str:
         """Return the identity that held the Lease when it was last read or written, or "" if none did."""
-        return (self._body.get("spec") or {}).get("holderIdentity") or ""
+        spec = self._body.get("spec") or {}
+        return spec.get("holderIdentity") or ""
 
     async def run(self) -> None:
         """Run until cancelled. The process exits if it loses leadership."""
@@ -98,24 +99,29 @@ class Election:
         """Release the Lease, so the next leader need not wait. Call it after the last write."""
         if self._task is not None:
             self._task.cancel()  # A Lease renewal in flight would race with the release.
-        if not self._sent_time:
+        if not self._sent_renew_time:
             return
         try:
-            for attempt in range(1, _RELEASES + 1):
-                await self._read()
-                if self.holder != self.candidate.identity:
-                    return
-                try:
-                    await self._send(self._spec("", _RELEASED_SECONDS), create=False)
-                except ApiError as error:
-                    if not error.conflict or attempt == _RELEASES:
-                        raise
-                    # A cancelled Lease renewal still reached the API server and caused this conflict, so retry.
-                    continue
-                LOG.info("The Lease is released.")
-                return
+            await self._clear_holder()
         except SandberthError as error:
             LOG.warning("The Lease was not released, so others wait until it expires: %s", error)
+
+    async def _clear_holder(self) -> None:
+        """Clear the Lease's holder, unless another replica holds it by now."""
+        for attempt in range(1, _MAX_RELEASE_ATTEMPTS + 1):
+            await self._read()
+            if self.holder != self.candidate.identity:
+                return
+            spec = self._spec(holder="", seconds=_RELEASED_DURATION_SECONDS)
+            try:
+                await self._send(spec, create=False)
+            except ApiError as error:
+                if not error.conflict or attempt == _MAX_RELEASE_ATTEMPTS:
+                    raise
+                # A cancelled Lease renewal still reached the API server and caused this conflict, so retry.
+                continue
+            LOG.info("The Lease is released.")
+            return
 
     async def _read(self) -> None:
         try:
@@ -127,10 +133,11 @@ class Election:
         self._body = body
         self._is_failing = False
         self.problem = None
-        self.candidate.record_read(_record(body, self.candidate.timing) if body else None, self._now_s())
-        if self.holder == self.candidate.identity and body["spec"].get("renewTime") == self._sent_time:
+        record = _record_of(body, self.candidate.timing) if body else None
+        self.candidate.record_read(record, self._now_s())
+        if self.holder == self.candidate.identity and body["spec"].get("renewTime") == self._sent_renew_time:
             # The Lease shows that this replica's last write succeeded, although the response was lost.
-            self._note_written()
+            self._record_write()
         if self.holder != self._logged_holder and not self.candidate.leads:
             self._logged_holder = self.holder
             LOG.info("Standing by: the Lease is held by %s.", self.holder or "nobody")
@@ -138,38 +145,39 @@ class Election:
     async def _write(self, over: Record | None) -> None:
         spec = self._spec(self.candidate.identity, ceil(self.candidate.timing.duration_seconds))
         self._sent_at_s = self._now_s()
-        self._sent_time = spec["renewTime"]
+        self._sent_renew_time = spec["renewTime"]
         await self._send(spec, create=over is None)
-        self._note_written()
+        self._record_write()
 
-    def _note_written(self) -> None:
+    def _record_write(self) -> None:
         was_leading = self.candidate.leads
-        self.candidate.record_write(_record(self._body, self.candidate.timing), self._sent_at_s)
+        self.candidate.record_write(_record_of(self._body, self.candidate.timing), self._sent_at_s)
         self.problem = None
         self._is_failing = False
         self._leadership.extend(self.candidate.valid_until_s)
         if not was_leading:
             LOG.info("Leading as %s.", self.candidate.identity)
-            watch(self._leadership)
+            start_watchdog(self._leadership)
 
     async def _send(self, spec: dict[str, Any], *, create: bool) -> None:
         if create:
             metadata = {"name": names.OPERATOR_LEASE, "namespace": self._namespace}
             body = {"apiVersion": _API_VERSION, "kind": "Lease", "metadata": metadata, "spec": spec}
             path = lease_path(self._namespace)
-            self._body = whole_object(await self._client.post(path, body), "POST", path)
+            response = await self._client.post(path, body)
+            self._body = whole_object(response, "POST", path)
         else:
-            answer = await self._client.put(self._path, {**self._body, "spec": spec})
-            self._body = whole_object(answer, "PUT", self._path)
+            response = await self._client.put(self._path, {**self._body, "spec": spec})
+            self._body = whole_object(response, "PUT", self._path)
 
     def _spec(self, holder: str, seconds: int) -> dict[str, Any]:
         """Return the Lease's spec with this holder. Its timestamps are informational only."""
         old = self._body.get("spec") or {}
         now = datetime.now(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
         spec = {**old, "holderIdentity": holder, "leaseDurationSeconds": seconds, "renewTime": now}
-        if holder != old.get("holderIdentity") and holder:
+        if holder and holder != old.get("holderIdentity"):
             spec["acquireTime"] = now
-            spec["leaseTransitions"] = old.get("leaseTransitions", -1) + 1
+            spec["leaseTransitions"] = old["leaseTransitions"] + 1 if "leaseTransitions" in old else 0
         return spec
 
     def _handle_error(self, error: SandberthError) -> None:
@@ -184,7 +192,11 @@ class Election:
         LOG.log(level, "The Lease %s/%s: %s", self._namespace, names.OPERATOR_LEASE, error)
 
 
-def _record(body: dict[str, Any], timing: Timing) -> Record:
+def _record_of(body: dict[str, Any], timing: Timing) -> Record:
     spec = body.get("spec") or {}
     seconds = spec.get("leaseDurationSeconds") or timing.duration_seconds
-    return Record(str(body["metadata"]["resourceVersion"]), spec.get("holderIdentity") or "", float(seconds))
+    return Record(
+        version=str(body["metadata"]["resourceVersion"]),
+        holder=spec.get("holderIdentity") or "",
+        duration_seconds=float(seconds),
+    )

@@ -21,13 +21,13 @@ class Leadership:
     """Says whether this process may write: always without leader election, and otherwise while it holds the Lease."""
 
     def __init__(self, *, elected: bool, now_s: Callable[[], float] = clock) -> None:
-        self.is_elected = elected
+        self.uses_election = elected
         self._now_s = now_s
         self._valid_until_s = -inf if elected else inf
         self.is_over = False  # True once this process has deliberately given up leadership.
-        self._begun = asyncio.Event()
+        self._became_leader = asyncio.Event()
         if not elected:
-            self._begun.set()
+            self._became_leader.set()
 
     @property
     def holds(self) -> bool:
@@ -40,12 +40,12 @@ class Leadership:
         return -inf if self.is_over else self._valid_until_s - self._now_s()
 
     async def wait_until_leading(self) -> None:
-        await self._begun.wait()
+        await self._became_leader.wait()
 
     def extend(self, valid_until_s: float) -> None:
         """Allow writes until `valid_until_s`, because the Lease was acquired or renewed."""
         self._valid_until_s = valid_until_s
-        self._begun.set()
+        self._became_leader.set()
 
     def end(self) -> None:
         """Forbid all further writes."""

@@ -16,8 +16,8 @@ _CHECK_SECONDS = 0.25
 _LOG_TIMEOUT_SECONDS = 0.2
 
 
-def watch(leadership: Leadership) -> None:
-    """Start the watchdog. It ends the process within milliseconds after leadership expires."""
+def start_watchdog(leadership: Leadership) -> None:
+    """Start a thread that ends the process within milliseconds after leadership expires."""
     threading.Thread(target=_watch, args=(leadership,), name="watchdog", daemon=True).start()
 
 
@@ -31,10 +31,10 @@ def leave_at_once(reason: str) -> None:
 
 def _watch(leadership: Leadership) -> None:
     while not leadership.is_over:
-        left = leadership.seconds_left
-        if left > 0:
-            time.sleep(min(left, _CHECK_SECONDS))
-        # Check `is_over` again, because a normal shutdown may have given up leadership since the loop's check. That
-        # must not be treated as an expired Lease.
-        elif not leadership.is_over:
+        seconds_left = leadership.seconds_left
+        if seconds_left > 0:
+            time.sleep(min(seconds_left, _CHECK_SECONDS))
+            continue
+        # A normal shutdown may have given up leadership since the loop's check, and that is not an expired Lease.
+        if not leadership.is_over:
             leave_at_once("its Lease was not renewed in time")

@@ -40,34 +40,37 @@ class LeaseServer:
 
     async def get(self, _: str) -> dict[str, Any]:
         await asyncio.sleep(0)
-        self._fail()
+        self._raise_next_fault()
         if self.lease is None:
             raise ApiError(404, "NotFound", "no lease")
         return self.lease
 
     async def post(self, _: str, body: dict[str, Any]) -> dict[str, Any]:
-        return await self._write(body, lambda: None if self.lease is None else "AlreadyExists")
+        def rejection() -> str | None:
+            return None if self.lease is None else "AlreadyExists"
+
+        return await self._write(body, rejection)
 
     async def put(self, _: str, body: dict[str, Any]) -> dict[str, Any]:
-        def refusal() -> str | None:
+        def rejection() -> str | None:
             current = self.lease or {"metadata": {}}
             same = body["metadata"]["resourceVersion"] == current["metadata"].get("resourceVersion")
             return None if same else "Conflict"
 
-        return await self._write(body, refusal)
+        return await self._write(body, rejection)
 
-    async def _write(self, body: dict[str, Any], refusal: Callable[[], str | None]) -> dict[str, Any]:
+    async def _write(self, body: dict[str, Any], rejection: Callable[[], str | None]) -> dict[str, Any]:
         await asyncio.sleep(0)
         self.writes += 1
         lost = bool(self.faults) and self.faults[0] is LOST
         if not lost:
-            self._fail()
-        reason = refusal()
+            self._raise_next_fault()
+        reason = rejection()
         if reason is not None:
             raise ApiError(409, reason, "somebody was faster")
         self._store(body)
         if lost:
-            self._fail()
+            self._raise_next_fault()
         assert self.lease is not None
         return self.lease
 
@@ -75,7 +78,7 @@ class LeaseServer:
         self._version += 1
         self.lease = {**body, "metadata": {**body["metadata"], "resourceVersion": str(self._version)}}
 
-    def _fail(self) -> None:
+    def _raise_next_fault(self) -> None:
         fault = self.faults.pop(0) if self.faults else None
         if fault is not None:
             raise fault
@@ -86,7 +89,7 @@ class Replica:
 
     def __init__(self, server: LeaseServer, identity: str, seconds: float = 15.0) -> None:
         self.now_s = 1000.0
-        self.left: list[str] = []
+        self.exit_reasons: list[str] = []
         self._sleeps_left = 0
         self.leadership = Leadership(elected=True, now_s=lambda: self.now_s)
         client: Any = server
@@ -97,7 +100,7 @@ class Replica:
             Timing(seconds),
             Metrics(),
             identity=identity,
-            leave=self.left.append,
+            leave=self.exit_reasons.append,
             now_s=lambda: self.now_s,
             sleep=self._sleep,
         )
@@ -117,7 +120,7 @@ class Replica:
 
 @pytest.fixture(autouse=True)
 def no_watchdog(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(elections, "watch", lambda _: None)
+    monkeypatch.setattr(elections, "start_watchdog", lambda _: None)
 
 
 @pytest.fixture
@@ -148,7 +151,7 @@ async def test_second_replica_stays_on_standby_while_the_leader_renews_the_lease
 
     assert server.holder == "one"
     assert not two.leadership.holds
-    assert two.left == one.left == []
+    assert two.exit_reasons == one.exit_reasons == []
 
 
 async def test_standby_takes_over_an_expired_lease_and_keeps_its_other_fields(
@@ -210,7 +213,7 @@ async def test_leader_that_cannot_renew_exits_before_the_lease_expires(server: L
 
     await replica.run_steps(100)
 
-    assert replica.left == ["the Lease could not be renewed in time"]
+    assert replica.exit_reasons == ["the Lease could not be renewed in time"]
     assert not replica.leadership.holds
     assert replica.now_s - 1000.0 < 15.0
 
@@ -222,7 +225,7 @@ async def test_leader_exits_when_another_replica_holds_the_lease(server: LeaseSe
 
     await replica.run_steps(5)
 
-    assert replica.left == ["the Lease is held by two"]
+    assert replica.exit_reasons == ["the Lease is held by two"]
 
 
 async def test_forbidden_lease_read_is_reported_until_a_read_succeeds(server: LeaseServer) -> None:

@@ -15,10 +15,10 @@ from tests.scripted_server import scripted_server, stream
 WATCHED = """
 import sys, threading, time
 from sandberth.control.leaderelection.leadership import Leadership, clock
-from sandberth.control.leaderelection.watchdog import watch
+from sandberth.control.leaderelection.watchdog import start_watchdog
 leadership = Leadership(elected=True)
 leadership.extend(clock() + 3600)
-watch(leadership)
+start_watchdog(leadership)
 print("begun", flush=True)
 if sys.argv[1] == "ends":
     leadership.end()

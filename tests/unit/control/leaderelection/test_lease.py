@@ -147,7 +147,10 @@ def test_leader_retries_renewal_until_its_deadline_and_then_exits() -> None:
     tries = 0
 
     now_s = 100.0
-    while not isinstance(step := leader.advance(now_s), Leave):
+    while True:
+        step = leader.advance(now_s)
+        if isinstance(step, Leave):
+            break
         if isinstance(step, Sleep):
             now_s += step.seconds
         else:
@@ -192,9 +195,9 @@ def test_leader_recreates_a_deleted_lease() -> None:
 def test_hung_lease_renewal_leaves_time_for_a_retry_before_the_deadline(duration: float) -> None:
     timing = Timing(duration)
 
-    second = timing.renew_seconds + timing.call_seconds + timing.retry_seconds
+    retry_starts_s = timing.renew_seconds + timing.call_seconds + timing.retry_seconds
 
-    assert second + duration / 10 <= timing.deadline_seconds
+    assert retry_starts_s + duration / 10 <= timing.deadline_seconds
     assert timing.deadline_seconds < duration
 
 
