@@ -4,8 +4,10 @@ import ast
 import gc
 import os
 import signal
+import socket
 import sys
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 settings.register_profile("default", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -21,6 +23,14 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 def pytest_addoption(parser):
     parser.addoption("--kubelets", default="kwok", help="kwok or builtin, for the integration tests' shared cluster")
+
+
+@pytest.fixture
+def refusing_url():
+    """The URL of a loopback port that is taken, so that no other program serves it, and that refuses connections."""
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))
+        yield f"http://127.0.0.1:{taken.getsockname()[1]}"
 
 
 def parse_without_garbage_collection(*arguments, parse=ast.parse, **options):

@@ -200,8 +200,8 @@ async def test_api_client_raises_unreachable_error_if_a_successful_response_is_n
         await client.post(POD, {})
 
 
-async def test_api_client_raises_unreachable_error_if_the_connection_is_refused() -> None:
-    async with Client(ClusterAccess("http://127.0.0.1:9")) as client:
+async def test_api_client_raises_unreachable_error_if_the_connection_is_refused(refusing_url: str) -> None:
+    async with Client(ClusterAccess(refusing_url)) as client:
         with pytest.raises(Unreachable, match="POST /api/v1"):
             await client.post(POD, {})
 
