@@ -26,7 +26,7 @@ operator:
   concurrency: null
   # Seconds after which a Sandbox without a node gets a Pod that autoscalers see; null: never, or 1 with nodeAutoscaler.
   schedulerAfter: null
-  # Seconds after which a Pod that kube-scheduler cannot bind is tried on another node; null: 30.
+  # Seconds after which a Pod that kube-scheduler cannot bind is tried on another node at the latest; null: 30.
   unschedulableAfter: null
   # User of Sandboxes with image and without runAs: Root, AlwaysRoot, NonRoot or RootWithoutCapabilities; empty: Root.
   runAs: ""
