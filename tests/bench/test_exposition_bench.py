@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.cache.stores import cached_sandbox
+from sandberth.control.cache.cachedsandbox import cached_sandbox
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings

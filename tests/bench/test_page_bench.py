@@ -6,11 +6,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from sandberth.control.dashboard.history import LENGTH as POINTS
+from sandberth.control.dashboard.history import MAX_SAMPLES as POINTS
 from sandberth.control.dashboard.history import shares_of, spread_of
 from sandberth.control.dashboard.pagedata import Process, Queues, snapshot
 from sandberth.control.dashboard.rows import Rows
-from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
+from sandberth.control.telemetry.decisions import MAX_ENTRIES, DecisionLog
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
@@ -45,7 +45,7 @@ def decisions() -> DecisionLog:
     candidates = tuple(
         Candidate(node=f"node-{i:04}", score=0.1, accounted="10", in_progress=1, report_age_seconds=9) for i in range(3)
     )
-    for i in range(LENGTH):
+    for i in range(MAX_ENTRIES):
         decision = Decision(attempt=1, node="node-0000", score=0.1, view="reconciled", sampled=3, candidates=candidates)
         decisions.add("team", f"sandbox-{i}", decision, "node-0000 has the lowest load of 3 compared: score 0.1000")
     return decisions

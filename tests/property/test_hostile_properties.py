@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from pydantic import ValidationError
 
 from sandberth.control.cache.accounting import report_of
-from sandberth.control.cache.stores import cached_sandbox
+from sandberth.control.cache.cachedsandbox import cached_sandbox
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.kube.podbuilding.building import build_pod
 from sandberth.kube.podbuilding.template import claims_of, ignored_preferences, sandbox_refusals, scheduler_features

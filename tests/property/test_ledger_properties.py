@@ -103,7 +103,7 @@ class LedgerMachine(RuleBasedStateMachine):
         self.version = 0  # `version` is the latest resourceVersion of the simulated API server.
         self.passed = 0  # `passed` is the latest resourceVersion that the Pod cache has reached.
         # `ledger_version` is the highest Pod resourceVersion that the capacity ledger has been told of through
-        # `Ledger.pods_passed`. It may lag behind the Pod cache's version, `passed`.
+        # `Ledger.pod_cache_reached`. It may lag behind the Pod cache's version, `passed`.
         self.ledger_version = 0
         self.sequences: dict[str, int] = defaultdict(int)
         for name in NAMES[:2]:
@@ -238,7 +238,7 @@ class LedgerMachine(RuleBasedStateMachine):
 
     def cache_is_at(self, version: int) -> None:
         self.ledger_version = max(self.ledger_version, version)
-        self.ledger.pods_passed(version)
+        self.ledger.pod_cache_reached(version)
         for attempt in self.model.attempts.values():
             if (
                 attempt.answered

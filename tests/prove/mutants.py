@@ -100,7 +100,7 @@ class UnboundIsFree(SimulatedOperator):
             super()._pod_changed(old, new)
         else:
             self.pods_of.setdefault(new.owner_uid or "", set()).add(new.uid)
-            self.ledger.pods_passed(self.pods.resource_version)
+            self.ledger.pod_cache_reached(self.pods.resource_version)
 
 
 @dataclass(frozen=True)

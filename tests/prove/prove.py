@@ -35,7 +35,7 @@ EVENTS = (
     "delete_answered",
     "pod_observed",
     "pod_ended",
-    "pods_passed",
+    "pod_cache_reached",
     "accept_report",
 )
 

@@ -232,7 +232,7 @@ class SimulatedOperator:
 
     def answer_again(self, facts: PodFacts) -> None:
         """Deliver a response a second time, which must change nothing."""
-        self.ledger.pods_passed(self.pods.resource_version)
+        self.ledger.pod_cache_reached(self.pods.resource_version)
         self.ledger.create_answered(allocation_of(facts), facts.resource_version)
 
     def _settle(self, sandbox: SandboxState, attempt: OpenRequest) -> None:

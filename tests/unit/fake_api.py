@@ -7,9 +7,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from sandberth.control.api import PodEvents
+from sandberth.control.cache.cachedsandbox import cached_sandbox
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
-from sandberth.control.cache.stores import cached_sandbox
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.settings import Settings
@@ -71,14 +71,14 @@ class FakeApi:
             raise refusal
         return copy.deepcopy(pod), ()
 
-    async def try_pod(self, body):
+    async def dry_run_pod(self, body):
         self.calls.append(("dry run", copy.deepcopy(body)))
         if self.refusals and (refusal := self.refusals.pop(0)) is not None:
             raise refusal
         self.admit(admitted := copy.deepcopy(body))
         return admitted
 
-    async def may(self, _verb, _subresource):
+    async def is_allowed(self, _verb, _subresource):
         return self.may_bind
 
     async def _list_priority_classes(self, *_, **__):

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from sandberth.client.fields import a_name
+from sandberth.client.fields import generate_name
 from sandberth.frameworks.inspect_ai.plan import Plan
 from sandberth.frameworks.inspect_ai.samples import Samples
 from sandberth.kube.podbuilding.warmpod import slot_name, slot_of
@@ -20,7 +20,7 @@ def rule_sets(pod_names):
 
 
 def test_names_from_the_client_share_no_rules():
-    assert len(rule_sets(a_name("box") for _ in range(1000))) == 1000
+    assert len(rule_sets(generate_name("box") for _ in range(1000))) == 1000
 
 
 async def test_inspect_samples_share_no_rules():

@@ -12,7 +12,7 @@ from sandberth.client.batches import T, run_all
 from sandberth.client.changes import Change, Changes
 from sandberth.client.commands.queues import COMMANDS_AT_ONCE, CommandQueues
 from sandberth.client.commands.shells import IdleShells
-from sandberth.client.fields import SandboxFields, a_name, check_wait, idle_fields, keep_alive_of, sandbox_body
+from sandberth.client.fields import SandboxFields, check_wait, generate_name, idle_fields, keep_alive_of, sandbox_body
 from sandberth.client.keepalive import KeepAlive
 from sandberth.client.milestones import Milestone, Snapshot
 from sandberth.client.requests import Requests
@@ -149,7 +149,7 @@ class AsyncClient:
         `wait`.
         """
         is_name_generated = not name
-        name = name or a_name(prefix or DEFAULT_PREFIX)
+        name = name or generate_name(prefix or DEFAULT_PREFIX)
         check_wait(self.namespace, name, until, timeout=timeout, placed_within=placed_within)
         return self._sandbox(
             name, until, timeout, placed_within, is_name_generated=is_name_generated, keep=keep, fields=fields
@@ -216,7 +216,7 @@ class AsyncClient:
         Without `name`, a name is generated. Raises InvalidSandbox, AlreadyExists, Forbidden, NotServed, and TypeError
         for an unknown argument.
         """
-        name = name or a_name(prefix or DEFAULT_PREFIX)
+        name = name or generate_name(prefix or DEFAULT_PREFIX)
         body = sandbox_body(self.namespace, name, fields, now=datetime.now(UTC))
         period = keep_alive_of(self.namespace, name, fields.get("keep_alive"))
         if period is None:

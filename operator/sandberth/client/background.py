@@ -1,12 +1,14 @@
-"""Connects threads and asyncio: an event loop for the blocking client, and threads for blocking calls."""
+"""The event loop that runs the coroutines of the blocking client."""
 
 import asyncio
 import os
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Any, TypeVar
+
+from sandberth.client.threads import ThreadPerCall
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -15,33 +17,6 @@ _CLEANUP_SECONDS = 30.0
 _SIGNAL_POLL_SECONDS = 0.25
 _CLOSED_MESSAGE = "the Client was closed by another thread"
 _CALL_TASK_NAME = "sandberth-call"  # The name of every asyncio task that a blocking caller waits for.
-
-
-class _ThreadPerCall(ThreadPoolExecutor):
-    """Starts a thread for each call, such as a DNS lookup.
-
-    Python's pools reject work after the main thread ends, but other threads may still have Sandboxes to delete.
-    """
-
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> "Future[T]":
-        outcome: Future[T] = Future()
-
-        def run() -> None:
-            if not outcome.set_running_or_notify_cancel():
-                return
-            try:
-                outcome.set_result(fn(*args, **kwargs))
-            except BaseException as error:  # noqa: BLE001 - The future passes the error to the caller.
-                outcome.set_exception(error)
-
-        threading.Thread(target=run, name="sandberth-client-call", daemon=True).start()
-        return outcome
-
-
-async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
-    """Call a blocking function in a new daemon thread, so that it neither occupies a pool nor delays Python's exit."""
-    outcome = _ThreadPerCall().submit(function, *arguments)
-    return await asyncio.wrap_future(outcome)
 
 
 class BackgroundLoop:
@@ -147,7 +122,7 @@ class BackgroundLoop:
         with self._lock:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
-                self._loop.set_default_executor(_ThreadPerCall())
+                self._loop.set_default_executor(ThreadPerCall())
                 self._thread = threading.Thread(target=_run, args=(self._loop,), name="sandberth-client", daemon=True)
                 self._thread.start()
             if threading.current_thread() is self._thread:

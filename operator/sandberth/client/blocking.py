@@ -20,7 +20,7 @@ from sandberth.client.asynchronous import (
     AsyncClient,
     Results,
 )
-from sandberth.client.background import BackgroundLoop, enter_context, in_thread, iterate
+from sandberth.client.background import BackgroundLoop, enter_context, iterate
 from sandberth.client.batches import T
 from sandberth.client.changes import Change
 from sandberth.client.commands.arguments import (
@@ -41,6 +41,7 @@ from sandberth.client.files.paths import (
 from sandberth.client.milestones import Milestone
 from sandberth.client.ports import Address
 from sandberth.client.sandbox import EXEC_SECONDS, START_SECONDS, AsyncSandbox
+from sandberth.client.threads import in_thread
 from sandberth.kube.api.kubeconfig import ClusterAccess
 from sandberth.kube.names import Phase
 from sandberth.kube.resources.sandbox import SandboxStatus

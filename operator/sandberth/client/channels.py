@@ -100,7 +100,7 @@ def _nonzero_exit_code(status: dict[str, Any]) -> int | None:
     return int(codes[0]) if is_number else None
 
 
-def cause_in(content: bytes) -> str:
+def describe_shell_exit(content: bytes) -> str:
     """Return why a shell ended unexpectedly, from the Status on the error channel."""
     try:
         exit_code = exit_code_of(content)
@@ -111,7 +111,7 @@ def cause_in(content: bytes) -> str:
     return f"the shell around it ended with exit code {exit_code}, perhaps because it was killed"
 
 
-def is_missing(program: str, message: str) -> bool:
+def cannot_start_program(program: str, message: str) -> bool:
     """Return whether a message of the container runtime says that it cannot start this program."""
     # The runtimes runc, crun, youki and gVisor each quote the program's name differently.
     is_named = re.search(rf"""["'` ]{re.escape(program)}["'`:\\]""", message) is not None

@@ -11,7 +11,7 @@ from sandberth.client.exits import Exit, exit_of
 from sandberth.client.locating import Locator
 from sandberth.client.milestones import Snapshot
 from sandberth.kube.api.retries import backoff_seconds
-from sandberth.kube.names import MADE_UP_EXIT, START_ERRORS, Phase, PlacedReason, SandboxCondition
+from sandberth.kube.names import START_ERRORS, STATUS_UNKNOWN_REASON, Phase, PlacedReason, SandboxCondition
 
 _OPERATOR_TIMEOUT_SECONDS = 15.0
 _POLL_SECONDS = 0.1
@@ -66,7 +66,7 @@ async def _wait_for_last_pod(locator: Locator, container: str) -> Mapping[str, A
 def _failed_to_start(ended: Exit | None, pod_phase: str | None) -> bool:
     if ended is None:
         return pod_phase == "Failed"
-    return ended.reason in START_ERRORS or ended.reason == MADE_UP_EXIT
+    return ended.reason in START_ERRORS or ended.reason == STATUS_UNKNOWN_REASON
 
 
 def _is_moving(sandbox: Snapshot) -> bool:

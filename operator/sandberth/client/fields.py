@@ -165,7 +165,7 @@ _ARGUMENT_TYPES = {  # All other arguments are strings.
 }
 
 
-def a_name(prefix: str) -> str:
+def generate_name(prefix: str) -> str:
     """Return a name that is unique even without its last part: the prefix, ten random letters (47 bits) and `-0`.
 
     Amazon's VPC CNI gives the same network rules to Pods whose names are equal up to the last hyphen. Naming the

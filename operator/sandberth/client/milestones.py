@@ -7,15 +7,14 @@ from typing import Any, Literal
 from pydantic import ValidationError
 
 from sandberth.client.errors import (
-    OUTDATED_OPERATOR,
     InvalidSandbox,
     SandboxFailed,
     SandboxNotFound,
     SandboxNotPlaced,
     SandboxNotReady,
     SandboxTimeout,
-    explain_outdated,
 )
+from sandberth.client.rejections import OUTDATED_OPERATOR, explain_outdated
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.newfields import NETWORK, RUNTIME_CLASS, NewField

@@ -14,17 +14,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from sandberth.client.errors import (
-    OUTDATED_POLICY,
-    AlreadyExists,
-    Forbidden,
-    InvalidSandbox,
-    NotServed,
-    SandboxNotFound,
-    denial_of,
-    explain_outdated,
-    fields_of,
-)
+from sandberth.client.errors import AlreadyExists, Forbidden, InvalidSandbox, NotServed, SandboxNotFound
+from sandberth.client.rejections import OUTDATED_POLICY, denial_of, explain_outdated, fields_of
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client as Connection
 from sandberth.kube.api.client import whole_object
@@ -226,11 +217,13 @@ class Requests:
                 is_unauthorized = isinstance(error, ApiError) and error.status == 401
                 retry_until = min(deadline, began_at + _LOGIN_RETRY_SECONDS) if is_unauthorized else deadline
                 if is_refused or loop.time() + pause > retry_until:
-                    raise self.translated(error, verb, resource, namespace, name) from error
+                    raise self.translate_error(error, verb, resource, namespace, name) from error
                 LOG.debug("%s %s: %s; next try in %.1f s", verb, resource, error, pause)
             await asyncio.sleep(pause)
 
-    def translated(self, error: SandberthError, verb: str, resource: str, namespace: str, name: str) -> SandberthError:
+    def translate_error(
+        self, error: SandberthError, verb: str, resource: str, namespace: str, name: str
+    ) -> SandberthError:
         """Convert an API error to the client's more specific exception, or return it unchanged if there is none."""
         if not isinstance(error, ApiError):
             return error

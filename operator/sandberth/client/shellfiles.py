@@ -3,7 +3,7 @@
 from importlib import resources
 
 
-def script_of(path: str) -> str:
+def load_script(path: str) -> str:
     """Return a script below this package without its comment lines, which need not be sent."""
     text = resources.files(__package__).joinpath(path).read_text()
     lines = (line.strip() for line in text.splitlines())

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 from sandberth.client import channels
-from sandberth.client.errors import SandboxNotRunning, about_the_pod
+from sandberth.client.errors import SandboxNotRunning
 from sandberth.client.locating import Locator, Pod
+from sandberth.client.rejections import translate_pod_error
 from sandberth.client.requests import Requests
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError, NotConnected, Unreachable
@@ -84,5 +85,7 @@ class Sockets:
         if error.status == HTTPStatus.INTERNAL_SERVER_ERROR and not error.node_lacks_address:
             text = "has no running container, or its node does not respond"
             return NodeError(self.namespace, self.name, text, message=error.message)
-        translated = self.requests.translated(error, "create and get", f"pods/{subresource}", self.namespace, self.name)
-        return about_the_pod(translated, self.namespace, self.name)
+        translated = self.requests.translate_error(
+            error, "create and get", f"pods/{subresource}", self.namespace, self.name
+        )
+        return translate_pod_error(translated, self.namespace, self.name)

@@ -154,7 +154,7 @@ class SharedWatch:
             await self._keep_watching()
         except SandberthError as error:
             for mailbox in self._all_mailboxes():
-                mailbox.fail(self._requests.translated(error, "watch", SANDBOXES, self._namespace, name=""))
+                mailbox.fail(self._requests.translate_error(error, "watch", SANDBOXES, self._namespace, name=""))
 
     async def _keep_watching(self) -> None:
         """Reopen the watch whenever it ends, with a growing pause if it keeps ending at once."""

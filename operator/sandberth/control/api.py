@@ -82,7 +82,7 @@ class Api:
         created = await self._write("create", "pods", self._send_owned(body, create))
         return created, tuple(warnings)
 
-    async def try_pod(self, body: dict[str, Any]) -> dict[str, Any]:
+    async def dry_run_pod(self, body: dict[str, Any]) -> dict[str, Any]:
         """Create a Pod as a dry run, and return it as it would be stored, but without a resource version."""
         return await self._send_owned(body, lambda pod: self._post_pod(pod, {"dryRun": "All"}))
 
@@ -99,7 +99,7 @@ class Api:
         response = await self._write("patch", "pods/status", request)
         return whole_object(response, "PATCH", path)
 
-    async def may(self, verb: str, subresource: str) -> bool:
+    async def is_allowed(self, verb: str, subresource: str) -> bool:
         """Return whether the operator has this permission for the Pods of all namespaces."""
         spec = {"resourceAttributes": {"verb": verb, "resource": "pods", "subresource": subresource}}
         path = path_of("authorization.k8s.io", "v1", "selfsubjectaccessreviews")

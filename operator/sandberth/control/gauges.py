@@ -7,10 +7,10 @@ from typing import Any
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from sandberth.control.cache.cachedsandbox import NEW
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.flags import FlagSource
 from sandberth.control.cache.phases import PhaseCounts
-from sandberth.control.cache.stores import NEW
 from sandberth.control.dashboard.history import shares_of
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
@@ -177,13 +177,13 @@ class Gauges(Collector):
         stores = self.state.stores
         yield _labeled_gauge(
             "sandberth_flag_values_wrong",
-            "Keys of the flags' ConfigMap that are wrong now, by kind.",
+            "Invalid or unknown keys in the flags' ConfigMap, by kind.",
             "kind",
             self.flags.wrong.items(),
         )
         yield _labeled_counter(
             "sandberth_listener_errors",
-            "Changes that a part of the operator failed on.",
+            "Changes whose handler raised an error.",
             "stream",
             [(name, store.listener_errors) for name, store in stores.by_resource.items()],
         )

@@ -14,14 +14,14 @@ from prometheus_client import generate_latest
 
 from sandberth.control.api import Api
 from sandberth.control.cache import kopfrunner
-from sandberth.control.cache.access import BLIND_SECONDS
+from sandberth.control.cache.access import MAX_READ_FAILURE_SECONDS
+from sandberth.control.cache.cachedsandbox import NEW
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.flags import FlagSource
 from sandberth.control.cache.flagstatus import publish_flags
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.cache.resync import Resync
-from sandberth.control.cache.stores import NEW
 from sandberth.control.dashboard.page import Page
 from sandberth.control.dashboard.pagedata import Queues
 from sandberth.control.gauges import Gauges
@@ -179,7 +179,7 @@ class Operator:
         # Watch Pods only after listing Sandboxes, because decoding a Pod looks up its owner Sandbox.
         group.create_task(self.pods.run(), name="pods")
         await self.pods.synced()
-        self.state.warm.end_former_attempts()
+        self.state.warm.end_warm_attempts_of_claimed_pods()
         self._is_synced = True
         LOG.info(
             "Ready: %d nodes, %d Sandboxes, %d Pods known.",
@@ -204,7 +204,7 @@ class Operator:
         # Read the wall clock's offset before any timer is set, so that every later clock jump is noticed.
         clock_offset_s = self._clock_offset_s()
         self._enqueue_everything()
-        LOG.info("At work.")
+        LOG.info("Reconciling.")
         self._controller_tasks = [
             group.create_task(controller.run(), name=type(controller).__name__) for controller in self._controllers
         ]
@@ -307,7 +307,7 @@ class Operator:
         if self.pods.is_unserved:
             return self.pods.obstacle
         # An unreachable API server says nothing about this replica, so only failures with a response count.
-        if self.pods.seconds_blind() > BLIND_SECONDS and not self.pods.is_unanswered:
+        if self.pods.seconds_blind() > MAX_READ_FAILURE_SECONDS and not self.pods.is_unanswered:
             return self.pods.obstacle
         return self.resync.unserved or self.resync.access.problem()
 

@@ -13,7 +13,7 @@ import time
 from sandberth.control.leaderelection.candidate import Timing
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
-from sandberth.control.queue.limiter import HANGING_FACTOR
+from sandberth.control.queue.limiter import MAX_IN_FLIGHT_FACTOR
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.logfilter import RepeatFilter
 from sandberth.control.telemetry.metrics import Metrics
@@ -91,7 +91,7 @@ async def _run(settings: Settings) -> int:
     async with (
         Client(
             access,
-            connections=HANGING_FACTOR * settings.concurrency + _OTHER_CONNECTIONS,
+            connections=MAX_IN_FLIGHT_FACTOR * settings.concurrency + _OTHER_CONNECTIONS,
             timeout_seconds=_REQUEST_TIMEOUT_SECONDS,
             before_write=leadership.check,
             answered=metrics.count_response,

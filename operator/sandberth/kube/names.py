@@ -97,7 +97,9 @@ BASELINE_CAPABILITIES: Final = (
 RESTARTED_ANNOTATION = "kubectl.kubernetes.io/restartedAt"
 # A container ends for one of these reasons if the runtime could not start its program.
 START_ERRORS: Final = frozenset({"StartError", "ContainerCannotRun"})
-MADE_UP_EXIT: Final = "ContainerStatusUnknown"  # A kubelet gives this even to a container that it never created.
+STATUS_UNKNOWN_REASON: Final = (
+    "ContainerStatusUnknown"  # A kubelet gives this even to a container that it never created.
+)
 # Sandberth's provider for Inspect marks its Sandboxes with labels and annotations that have this prefix.
 INSPECT_PREFIX: Final = f"inspect.{PREFIX}"
 

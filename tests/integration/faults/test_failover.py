@@ -93,7 +93,7 @@ def is_leading(program: OperatorProgram) -> bool:
         return False
     log = program.log.read_text()[program.started_at :]
     try:
-        return "At work." in log and "sandberth_leader 1.0" in program.metrics()
+        return "Reconciling." in log and "sandberth_leader 1.0" in program.metrics()
     except OSError:
         return False
 

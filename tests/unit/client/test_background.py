@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.client.background import BackgroundLoop, _ThreadPerCall, iterate
+from sandberth.client.background import BackgroundLoop, iterate
 from sandberth.client.blocking import Client
+from sandberth.client.threads import ThreadPerCall
 from sandberth.kube.api.errors import Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess
 
@@ -175,7 +176,7 @@ def test_client_executor_skips_a_call_that_is_cancelled_before_its_thread_starts
 
     monkeypatch.setattr(threading, "Thread", DeferredThread)
     calls: list[int] = []
-    outcome = _ThreadPerCall().submit(calls.append, 1)
+    outcome = ThreadPerCall().submit(calls.append, 1)
 
     assert outcome.cancel()
     targets[0]()
@@ -194,8 +195,8 @@ def test_blocking_client_raises_instead_of_deadlocking_if_called_from_its_own_ev
     loop.close(nothing)
 
 
-def test_garbage_collected_client_closes_its_connections_and_stops_its_thread() -> None:
-    client = Client(access=ClusterAccess("http://127.0.0.1:9"))
+def test_garbage_collected_client_closes_its_connections_and_stops_its_thread(refusing_url: str) -> None:
+    client = Client(access=ClusterAccess(refusing_url))
     connection = client._loop.call(client._async._requests.connection())
     thread = client._loop._thread
     session = connection._session
@@ -209,8 +210,8 @@ def test_garbage_collected_client_closes_its_connections_and_stops_its_thread() 
     assert session.closed
 
 
-def test_client_can_be_used_again_after_it_was_closed() -> None:
-    client = Client(access=ClusterAccess("http://127.0.0.1:9"), request_timeout=0.2)
+def test_client_can_be_used_again_after_it_was_closed(refusing_url: str) -> None:
+    client = Client(access=ClusterAccess(refusing_url), request_timeout=0.2)
 
     def ask() -> None:
         with suppress(Unreachable):
@@ -228,8 +229,8 @@ def test_client_can_be_used_again_after_it_was_closed() -> None:
         client.close()
 
 
-def test_closing_an_unused_client_starts_no_thread() -> None:
-    client = Client(access=ClusterAccess("http://127.0.0.1:9"))
+def test_closing_an_unused_client_starts_no_thread(refusing_url: str) -> None:
+    client = Client(access=ClusterAccess(refusing_url))
 
     client.close()
 
@@ -237,8 +238,8 @@ def test_closing_an_unused_client_starts_no_thread() -> None:
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_client_raises_an_error_when_used_in_a_forked_child() -> None:
-    client = Client(access=ClusterAccess("http://127.0.0.1:9"))
+def test_client_raises_an_error_when_used_in_a_forked_child(refusing_url: str) -> None:
+    client = Client(access=ClusterAccess(refusing_url))
     client._loop.call(three())
 
     def in_the_child() -> None:

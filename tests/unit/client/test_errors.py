@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.client.errors import denial_of, fields_of
+from sandberth.client.rejections import denial_of, fields_of
 from sandberth.kube.api.errors import ApiError
 
 POLICY = "ValidatingAdmissionPolicy 'sandboxes.sandberth.dev' with binding 'sandboxes.sandberth.dev' denied request: "

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from sandberth.client.errors import InvalidSandbox
-from sandberth.client.fields import MAX_PATH_LENGTH, SandboxFields, a_name, sandbox_body
+from sandberth.client.fields import MAX_PATH_LENGTH, SandboxFields, generate_name, sandbox_body
 from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
 NOW = datetime(2030, 1, 2, 3, 4, 5, tzinfo=UTC)
@@ -121,8 +121,8 @@ def test_sandbox_name_too_long_for_the_kubelet_is_rejected() -> None:
 
 
 def test_generated_sandbox_names_are_unique_and_keep_the_prefix() -> None:
-    assert len({a_name("box") for _ in range(1000)}) == 1000
-    assert a_name("box").startswith("box-")
+    assert len({generate_name("box") for _ in range(1000)}) == 1000
+    assert generate_name("box").startswith("box-")
 
 
 @pytest.mark.parametrize(

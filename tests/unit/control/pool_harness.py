@@ -26,13 +26,13 @@ class Waiting:
         self.quota_errors = {}
         self.needs_every_node = False
 
-    def without_node(self):
+    def demands_without_node(self):
         return self.demands
 
     def keep_from_pool(self, _requirements, _node):
         return self.needs_every_node
 
-    def over_quota(self, _namespace, _since_s):
+    def quota_rejections(self, _namespace, _since_s):
         return iter(self.quota_errors.items())
 
     def retry_without_node(self):

@@ -57,7 +57,7 @@ async def test_operator_api_client_returns_a_fetched_object_unchanged(server: Sc
 async def test_dry_run_returns_the_pod_although_it_has_no_resource_version(server: ScriptedServer, api: Api) -> None:
     server.answer(POD)
 
-    assert await api.try_pod(POD) == POD
+    assert await api.dry_run_pod(POD) == POD
 
 
 async def test_api_error_metric_uses_the_status_code_as_label_if_the_reason_is_unknown(server: ScriptedServer) -> None:
@@ -92,10 +92,10 @@ async def test_only_429_or_503_on_a_pod_create_halves_the_create_concurrency_lim
 ) -> None:
     server.answer(status(code, reason), status=code)
     # The limit on concurrent Pod creates starts at its maximum, the number of workers that create Pods.
-    workers = api.creates.most
+    workers = api.creates.max_limit
 
     with pytest.raises(ApiError):
         await api.create_pod(POD)
 
     assert api.creates.limit == workers * share
-    assert api.deletes.limit == api.deletes.most
+    assert api.deletes.limit == api.deletes.max_limit

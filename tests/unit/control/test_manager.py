@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from sandberth.control import manager
-from sandberth.control.cache.stores import cached_sandbox
+from sandberth.control.cache.cachedsandbox import cached_sandbox
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.scheduling.attempt import OpenRequest
 from sandberth.control.settings import Settings
-from sandberth.control.telemetry.events import About
+from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.store import Key
 from sandberth.kube.resources.nodes import Metadata, NodeObject
@@ -125,7 +125,7 @@ async def test_sandbox_adopts_the_pod_in_its_own_namespace_even_if_a_pod_elsewhe
 async def test_pod_of_a_deleted_sandbox_triggers_no_reconcile_until_the_pod_is_gone(
     operator: Operator,
 ) -> None:
-    operator.sandboxes._is_active = True
+    operator.sandboxes._triggers.activate()
     pods = operator.state.stores.pods
     queue = operator.sandboxes.queue
     queued = [len(queue)]
@@ -146,7 +146,7 @@ async def test_terminating_pod_triggers_a_reconcile_if_its_sandbox_is_cached_or_
     queue = operator.sandboxes.queue
     stores.sandboxes.observe(cached_sandbox(a_sandbox("uid-stays")))
     operator.sandboxes.notes.ensure("uid-asked").attempts.open_request = OpenRequest(1, "uid-asked.1", "node-a", {})
-    operator.sandboxes._is_active = True
+    operator.sandboxes._triggers.activate()
     queued = [len(queue)]
 
     for owner, namespace in (("uid-stays", "team"), ("uid-asked", "other")):
@@ -241,7 +241,7 @@ async def test_error_while_recording_events_does_not_stop_the_operator(
     monkeypatch.setattr(manager, "report_long_waits", report)
     monkeypatch.setattr(manager, "_EVENT_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(state.api, "create_event", create)
-    about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
+    about = InvolvedObject("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.record(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
 
     working = begin_work(operator)
@@ -267,13 +267,13 @@ async def test_hanging_event_request_does_not_delay_node_status_writes(
         asked.set()
         await asyncio.Event().wait()
 
-    async def write_view(*_: Any) -> bool:
+    async def write_status(*_: Any) -> bool:
         written.set()
         return False
 
     monkeypatch.setattr(state.api, "create_event", hang)
-    monkeypatch.setattr(operator.nodes.capacities, "write_view", write_view)
-    about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
+    monkeypatch.setattr(operator.nodes.capacities, "write_status", write_status)
+    about = InvolvedObject("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.record(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
 
     state.stores.nodes.observe(NodeObject(Metadata("node-a", "uid-a", "1")))
@@ -294,4 +294,4 @@ async def test_standby_replica_removes_deleted_nodes_from_its_memory(operator: O
         nodes.observe(node, deleted=True)
 
     assert operator.state.fleet.nodes == {}
-    assert operator.nodes._views._changed == set()
+    assert operator.nodes._status_writer._changed == set()

@@ -4,8 +4,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from sandberth.client.errors import explain_outdated
 from sandberth.client.fields import sandbox_body
+from sandberth.client.rejections import explain_outdated
 from sandberth.kube.newfields import (
     IMAGE_PULL_POLICY,
     MEMORY_LIMIT,

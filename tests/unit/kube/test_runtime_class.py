@@ -17,9 +17,14 @@ SANDBOX = a_sandbox(an_image(runtimeClassName="gvisor", imagePullPolicy="Never")
 OVERHEAD = {"cpu": "250m", "memory": "128Mi"}
 
 
-@pytest.mark.parametrize(("least_cpu", "cpu_request"), [(0, "250m"), (300, "300m")])
-def test_overhead_is_reserved_on_top_of_the_divided_cpu_request_as_the_kubelet_counts_it(least_cpu, cpu_request):
-    asked = replace(requirements_of(SANDBOX.spec, RuntimeClass(overhead={"podFixed": OVERHEAD})), least_cpu=least_cpu)
+@pytest.mark.parametrize(("min_cpu_millicores", "cpu_request"), [(0, "250m"), (300, "300m")])
+def test_overhead_is_reserved_on_top_of_the_divided_cpu_request_as_the_kubelet_counts_it(
+    min_cpu_millicores, cpu_request
+):
+    asked = replace(
+        requirements_of(SANDBOX.spec, RuntimeClass(overhead={"podFixed": OVERHEAD})),
+        min_cpu_millicores=min_cpu_millicores,
+    )
 
     bound = build_pod(SANDBOX, 1, asked, node_name="node", node_uid="uid", overcommit_percent=400)
     unplaced = build_unplaced_pod(SANDBOX, 1, asked, overcommit_percent=400)

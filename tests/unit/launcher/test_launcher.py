@@ -244,7 +244,7 @@ def test_exec_command_in_a_warm_pod_gets_the_sandbox_environment_and_its_own_arg
 def test_shell_that_starts_late_in_a_warm_pod_runs_nothing_if_its_client_has_left(tmp_path):
     wrapper = Wrapper(Command(("touch", "ran"), "sandbox"))
     with started(tmp_path, "", *wrapper.shell_command("sh")) as process:
-        process.stdin.write(wrapper.preparing(is_first=True))
+        process.stdin.write(wrapper.preparation_script(is_first=True))
         process.stdin.close()
         assert waits(process)
 

@@ -7,10 +7,10 @@ from functools import partial
 
 import typer
 
-from sandberth.client.background import in_thread
 from sandberth.client.channels import PROTOCOLS
 from sandberth.client.ports import Address, listen, relay
 from sandberth.client.tasks import Tasks
+from sandberth.client.threads import in_thread
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api import operatorpod
 from sandberth.kube.api.client import Client

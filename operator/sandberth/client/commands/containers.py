@@ -69,7 +69,7 @@ class Container:
                 try:
                     await shell.prepare(wrapped)
                 except NoAnswer as error:
-                    if channels.is_missing(program, str(error)):
+                    if channels.cannot_start_program(program, str(error)):
                         raise NoShell(str(error)) from None
                     raise
                 shell.connection = connection.pop_all()
@@ -153,7 +153,7 @@ class Container:
             return True
         # A "shell not found" error also proves that the container runs, because the runtime looks for the shell only in
         # a running container.
-        return channels.is_missing(wrapper.SHELLS[0], output.decode("utf-8", "replace"))
+        return channels.cannot_start_program(wrapper.SHELLS[0], output.decode("utf-8", "replace"))
 
     async def ended_error(self, program: str, *, wait: bool) -> SandboxEnded | None:
         """Return the error for a program that ended with this container, or None if no status shows such an end.

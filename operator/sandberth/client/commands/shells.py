@@ -61,7 +61,7 @@ class Shell:
     async def prepare(self, wrapped: Wrapper) -> None:
         """Wait until the shell is ready for a command. Raises NoAnswer."""
         is_new = self.preparation.pid == 0
-        await self.send(wrapped.preparing(is_first=is_new))
+        await self.send(wrapped.preparation_script(is_first=is_new))
         stdout = b""
         stderr = b""
         while True:
@@ -76,7 +76,7 @@ class Shell:
                 stderr = (stderr + content)[-_MAX_ANSWER_BYTES:]
             elif channel == Channel.ERROR and content:
                 output = (stdout + stderr).decode("utf-8", "replace")
-                raise NoAnswer(f"{channels.cause_in(content)} {output}".strip())
+                raise NoAnswer(f"{channels.describe_shell_exit(content)} {output}".strip())
             # The shell answers on both streams.
             preparation = wrapped.parse_preparation(stdout)
             if preparation is not None and wrapped.parse_preparation(stderr) is not None:

@@ -261,11 +261,11 @@ class WrappedProcess(SupervisedProcess):
 
     async def _handle_status(self, content: bytes) -> None:
         """Explain why Kubernetes has ended the stream before the wrapper's end report."""
-        cause = channels.cause_in(content)
+        cause = channels.describe_shell_exit(content)
         if self._start_report is None:
             cause = f"{cause} {self._output_before_start()}".strip()
         if not self._preparation.pid:  # With a terminal, no earlier request has tried the shell or the container.
-            if channels.is_missing(self._shell.program, cause):
+            if channels.cannot_start_program(self._shell.program, cause):
                 self._fail(NoShell(cause))
             if "container not found" in cause:
                 self._is_over = True

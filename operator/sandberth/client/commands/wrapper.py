@@ -32,7 +32,7 @@ from sandberth.client.commands import frames, storage
 from sandberth.client.commands.arguments import Command
 from sandberth.client.commands.podspec import MemorySetup
 from sandberth.client.errors import CwdUnavailable, ExecError, UserUnavailable
-from sandberth.client.shellfiles import script_of
+from sandberth.client.shellfiles import load_script
 
 SHELLS: Final = ("/bin/sh", "sh")  # The container's PATH may lack /bin, and some images keep their shell elsewhere.
 DONE: Final = b"done\n"  # The client's short scripts print this on success.
@@ -77,9 +77,9 @@ def _as_one_command(*parts: str) -> str:
     return "\n".join(("{", *parts, "}\n"))
 
 
-_WRAPPER = script_of("commands/wrapper.sh")
+_WRAPPER = load_script("commands/wrapper.sh")
 _KILL_SETTINGS = _assignments(protected_mark=PROTECTED_MARK_KIB * 1024)
-_KILL = _KILL_SETTINGS + "\n" + script_of("commands/kill.sh")
+_KILL = _KILL_SETTINGS + "\n" + load_script("commands/kill.sh")
 _STORE_SETTINGS = _assignments(
     places=" ".join(storage.PLACES), max_stored_bytes=storage.MAX_STORED_BYTES, withdrawn=WITHDRAWN
 )
@@ -89,16 +89,16 @@ _DEFINITIONS = "\n".join(
         _WRAPPER,
         _KILL,
         _STORE_SETTINGS,
-        script_of("commands/listen.sh"),
-        script_of("commands/store.sh"),
-        script_of("commands/reuse.sh"),
+        load_script("commands/listen.sh"),
+        load_script("commands/store.sh"),
+        load_script("commands/reuse.sh"),
     )
 )
 _SHORT_SCRIPT_PREAMBLE = "PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH; exec 2>/dev/null"
 
 
 class Preparation(NamedTuple):
-    """A shell's answer to `Wrapper.preparing`."""
+    """A shell's answer to `Wrapper.preparation_script`."""
 
     pid: int
     reads_frames: bool
@@ -136,7 +136,7 @@ class Wrapper:
         """Return the command that reads scripts from its input. The number tells shells apart in the audit log."""
         return [shell, "-s", str(self.mark_kib * 1024)]
 
-    def preparing(self, *, is_first: bool) -> str:
+    def preparation_script(self, *, is_first: bool) -> str:
         """Return the script to which a shell answers with a line on both streams, unless it is no longer usable."""
         arguments = [self.token, _yes_if(self.streams_input)]
         if self.places:

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from sandberth.client.background import in_thread
 from sandberth.client.commands.execution import MAX_OUTPUT_BYTES
 from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.errors import ExecInterrupted, FileTooLarge, file_error
 from sandberth.client.files import archives
 from sandberth.client.tasks import cancel
+from sandberth.client.threads import in_thread
 
 _MAX_STDERR_BYTES = 20_000  # This is enough for a message that repeats a long path.
 _SHOWN_CHARACTERS = 1_000

@@ -7,7 +7,7 @@ error message, from which the client chooses the class of the error.
 from typing import Final
 
 from sandberth.client.commands.wrapper import PROTECTED_MARK_KIB
-from sandberth.client.shellfiles import script_of
+from sandberth.client.shellfiles import load_script
 
 # Opening a named pipe, or reading a device such as a terminal, could block for ever, so `is_file` rejects them.
 _COMMON = """export LC_ALL=C
@@ -33,7 +33,7 @@ _TAR = _COMMON + 'instead="; install it there, or use files.read and files.write
 READ: Final = _COMMON + 'need cat; exists; is_file; exec cat "$path"'
 LIST: Final = f"""{_COMMON}need find stat; exists; [ -d "$path" ] || fail "it is not a folder: Not a directory"
 enter "$path"; exec find . -mindepth 1 -maxdepth 1 -exec stat -c '%f %s %Y %n/' {{}} +"""
-WRITE: Final = f"{_COMMON}protected_mark={PROTECTED_MARK_KIB}\n{script_of('files/write.sh')}"
+WRITE: Final = f"{_COMMON}protected_mark={PROTECTED_MARK_KIB}\n{load_script('files/write.sh')}"
 DOWNLOAD: Final = f"""{_TAR}exists; if [ -d "$path" ]; then enter "$path"; exec tar -cf - .
 else enter "${{path%/*}}/"; exec tar -chf - "./${{path##*/}}"; fi"""
 # When this script is ready for input, it prints "d" if the destination is a folder, and "." otherwise. The option

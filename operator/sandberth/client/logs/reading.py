@@ -6,10 +6,11 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
 
-from sandberth.client.errors import Forbidden, SandboxNotFound, about_the_pod
+from sandberth.client.errors import Forbidden, SandboxNotFound
 from sandberth.client.locating import Locator, Pod
 from sandberth.client.logs.following import ACCEPT_TEXT, FollowedLog, LogLost, confirmed_stream
 from sandberth.client.milestones import Snapshot
+from sandberth.client.rejections import translate_pod_error
 from sandberth.client.requests import Requests
 from sandberth.kube.api.client import Client as Connection
 from sandberth.kube.api.errors import ApiError
@@ -56,7 +57,7 @@ class Logs:
                 "get", "pods/log", self._namespace, send, name=self._name, needs_slot=False
             )
         except ApiError as error:
-            translated = about_the_pod(error, self._namespace, self._name)
+            translated = translate_pod_error(error, self._namespace, self._name)
             if translated is error:
                 raise
             raise translated from error
@@ -105,8 +106,8 @@ class Logs:
             # A Forbidden error comes from reading the Pod, not its log, and already names the missing permission.
             raise
         except ApiError as error:
-            translated = self._requests.translated(error, "get", "pods/log", self._namespace, self._name)
-            raise about_the_pod(translated, self._namespace, self._name) from error
+            translated = self._requests.translate_error(error, "get", "pods/log", self._namespace, self._name)
+            raise translate_pod_error(translated, self._namespace, self._name) from error
 
     async def _open(self, pod: Pod, *, follow: bool) -> AsyncGenerator[bytes, None]:
         connection = await self._requests.connection()

@@ -9,7 +9,9 @@ from sandberth.kube.api.errors import ApiError, Unreachable
 
 # Reads may fail with 401 or 403 for this long, as they do while an RBAC role is replaced or a token is renewed.
 _GRACE_SECONDS = 15.0
-BLIND_SECONDS = 30.0  # Tolerate failing reads this long, because a starting API server returns all kinds of errors.
+MAX_READ_FAILURE_SECONDS = (
+    30.0  # Tolerate failing reads this long, because a starting API server returns all kinds of errors.
+)
 
 
 class _Rejections(NamedTuple):
@@ -36,7 +38,7 @@ class Access:
         self._failing: dict[str, _Failures] = {}
 
     @property
-    def is_refused(self) -> bool:
+    def is_rejected(self) -> bool:
         """Whether the last read of any resource was rejected."""
         return bool(self._rejected)
 
@@ -56,7 +58,7 @@ class Access:
             if self._now_s() - rejections.first_s >= _GRACE_SECONDS:
                 return f"reading {what} is rejected: {rejections.last_message}"
         for what, failures in self._failing.items():
-            if failures.last_s - failures.first_s > BLIND_SECONDS:
+            if failures.last_s - failures.first_s > MAX_READ_FAILURE_SECONDS:
                 return f"{what} cannot be read: {failures.last_message}"
         return None
 

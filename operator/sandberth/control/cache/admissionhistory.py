@@ -90,10 +90,10 @@ class AdmissionHistory:
         min_allowed = max(history.min_cpu_millicores, min_by_ratio)
         min_request = min(cpu, min_allowed)
         if min_request and requirements.divides_cpu:
-            return replace(requirements, least_cpu=min_request)
+            return replace(requirements, min_cpu_millicores=min_request)
         return requirements
 
-    def take_dry_run(self, requirements: Requirements) -> bool:
+    def acquire_dry_run(self, requirements: Requirements) -> bool:
         """Return True once a minute for the Sandboxes of a namespace that have these requirements."""
         history = self._history_of(requirements.namespace)
         now_s = self._now_s()
@@ -116,7 +116,7 @@ class AdmissionHistory:
         finally:
             self._release_waiting_creates(history)
 
-    async def wait_for_first_answer(self, namespace: str) -> None:
+    async def wait_for_first_response(self, namespace: str) -> None:
         history = self._history_of(namespace)
         if history.first_response is not None:
             try:

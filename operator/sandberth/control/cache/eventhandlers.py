@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import Protocol, TypeGuard
 
 from sandberth.control.cache.accounting import allocation_of, image_use_of, nomination_of, report_of, start_of
+from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.stores import CachedSandbox
-from sandberth.core.accounting.usage import YOUNG_SECONDS
+from sandberth.core.accounting.usage import SETTLED_AFTER_SECONDS
 from sandberth.core.nodes.facts import NodeSettings
 from sandberth.core.nodes.report import DEFAULT_INTERVAL_SECONDS
 from sandberth.core.placement.fleet import Node as FleetNode
@@ -19,7 +19,7 @@ from sandberth.kube.resources.nodecapacity import FailingStarts, NodeCapacity, S
 from sandberth.kube.resources.nodes import NodeObject, node_facts
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.poddecoding import decode_pod
-from sandberth.kube.resources.pods import NO_PLATFORM, PodFacts
+from sandberth.kube.resources.pods import PLATFORM_MISMATCH, PodFacts
 
 LOG = logging.getLogger(__name__)
 
@@ -30,7 +30,7 @@ class CapacityChange:
 
     node: FleetNode
     settings_changed: bool
-    view_is_due: bool
+    needs_status_write: bool
     has_new_report: bool
 
 
@@ -158,8 +158,8 @@ class EventHandlers:
             self._follow_health(node, failing)
         has_new_report = node.account.report is not previous_report
         is_first_report = has_new_report and previous_report is None
-        view_is_due = status.view is None or is_first_report
-        change = CapacityChange(node, settings_changed, view_is_due, has_new_report)
+        needs_status_write = status.view is None or is_first_report
+        change = CapacityChange(node, settings_changed, needs_status_write, has_new_report)
         for subscriber in self._subscribers:
             subscriber.handle_capacity_change(change)
 
@@ -254,7 +254,7 @@ class EventHandlers:
         if pod.nominated_node or was_nominated:
             self._apply_nomination(old, new)
         self._apply_evidence(old, new, pod)
-        ledger.pods_passed(self._state.stores.pods.resource_version)
+        ledger.pod_cache_reached(self._state.stores.pods.resource_version)
         self._state.warm.apply_pod(old, new)
 
     def _apply_allocation(self, old: PodFacts | None, new: PodFacts | None, pod: PodFacts) -> None:
@@ -274,7 +274,7 @@ class EventHandlers:
         if since is None:
             return False
         age_seconds = self._state.wall_s() - since.timestamp()
-        return age_seconds > YOUNG_SECONDS + DEFAULT_INTERVAL_SECONDS
+        return age_seconds > SETTLED_AFTER_SECONDS + DEFAULT_INTERVAL_SECONDS
 
     def _apply_nomination(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if (nomination := nomination_of(new)) is not None:
@@ -310,7 +310,7 @@ class EventHandlers:
         if old.start_failure:
             return
         # nodes/stuckpods.py counts missing addresses, and no node is to blame for its architecture.
-        if new.lacks_network or NO_PLATFORM.search(new.start_failure):
+        if new.lacks_network or PLATFORM_MISMATCH.search(new.start_failure):
             return
         now_s = self._state.now_s()
         starts.count_failure(node.health, start_of(new), new.start_failure, now_s, blames_node=new.lacks_disk)

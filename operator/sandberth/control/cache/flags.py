@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import kopf
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.telemetry.events import About
+from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.flags import (
     INSTALLED_ANNOTATION,
     KEYS,
@@ -137,9 +137,9 @@ class FlagSource:
             state.metrics, state.now_s(), self._about(body), reason, message, case=case, burst=_EVENT_BURST
         )
 
-    def _about(self, body: Mapping[str, Any] | None) -> About:
+    def _about(self, body: Mapping[str, Any] | None) -> InvolvedObject:
         uid = "" if body is None else body["metadata"]["uid"]
-        return About("v1", "ConfigMap", self._state.settings.namespace, names.FLAGS_CONFIGMAP, uid)
+        return InvolvedObject("v1", "ConfigMap", self._state.settings.namespace, names.FLAGS_CONFIGMAP, uid)
 
     def _update_metric(self, flags: Flags) -> None:
         self._state.metrics.flag.clear()

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import islice
 
-from sandberth.control.cache.stores import CachedSandbox
+from sandberth.control.cache.cachedsandbox import CachedSandbox
 
 _MAX_OVERDUE_PER_REASON = 10
 
@@ -41,8 +41,8 @@ class PhaseCounts:
             self.phases[new_phase] += 1
 
     def _update_waits(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
-        old_reason = "" if old is None else old.waits_for
-        new_reason = "" if new is None else new.waits_for
+        old_reason = "" if old is None else old.waiting_reason
+        new_reason = "" if new is None else new.waiting_reason
         if old_reason == new_reason:
             return
         if old is not None and old_reason:

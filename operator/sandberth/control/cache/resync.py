@@ -149,7 +149,7 @@ class Resync:
 
     def _jittered_interval(self) -> float:
         interval = self._state.settings.resync_interval_seconds
-        if self.access.is_refused:
+        if self.access.is_rejected:
             interval = min(interval, _INTERVAL_WITHOUT_ACCESS_SECONDS)
         return interval * self._state.rng.uniform(0.9, 1.1)
 

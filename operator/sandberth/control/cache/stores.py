@@ -5,148 +5,25 @@ use the same methods. The stores drop stale versions, so the sources need no com
 """
 
 import logging
-import re
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
-from datetime import datetime
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 from pydantic import ValidationError
 
-from sandberth.kube.api.client import decoded
+from sandberth.control.cache.cachedsandbox import (
+    CachedSandbox,
+    cached_sandbox,
+)
 from sandberth.kube.api.store import Key, Store, mapping_key
-from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.nodecapacity import NodeCapacity, readable
 from sandberth.kube.resources.nodes import NodeObject, convert_node, node_key
 from sandberth.kube.resources.objects import ApiObject, describe
 from sandberth.kube.resources.pods import PodFacts
-from sandberth.kube.resources.sandbox import Sandbox
 from sandberth.kube.resources.sandboxpool import SandboxPool, UnreadablePool, read_pool
 
 LOG = logging.getLogger(__name__)
-NEW = "New"  # Phase counts use this name for a Sandbox that has no status yet.
-OTHER = "Other"  # The metrics use this name if a Pending Sandbox's Placed condition has an unknown reason.
-_MAX_DEPTH = 250  # The limit on nesting in a Sandbox, because pydantic cannot serialize much deeper values.
-_SURROGATE = re.compile(r"[\ud800-\udfff]")
-# Maps each phase name to one string object, which all cached Sandboxes share to save memory.
-_PHASES = {phase.value: phase.value for phase in Phase}
-_REASONS = {reason.value: reason.value for reason in PlacedReason}
-
-
-@dataclass(frozen=True, slots=True)
-class CachedSandbox:
-    """One version of one Sandbox, kept as compact JSON: ten thousand of them fit into a small process."""
-
-    uid: str
-    namespace: str
-    name: str
-    resource_version: int
-    content: bytes
-    problem: str = ""  # Why the Sandbox's spec or status could not be cached as JSON, or "" if both were cached.
-    phase: str = NEW
-    waits_for: str = ""  # Why a Pending Sandbox waits: the reason of its Placed condition, or "" if it is suspended.
-    # False if the Sandbox's status could not be encoded as JSON. The cached `content` then has an empty status.
-    has_whole_status: bool = True
-    claimed_pod: str = ""  # The UID of the warm Pod that a Running Sandbox names in its status.
-
-    def parse(self) -> Sandbox:
-        """Parse the cached JSON into a Sandbox. Raises ValidationError if only an older CRD schema accepted it."""
-        return Sandbox.from_object(msgspec.json.decode(self.content))
-
-
-def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
-    """Return the cache entry for a Sandbox: everything but the managed fields."""
-    metadata = {key: value for key, value in body["metadata"].items() if key != "managedFields"}
-    spec = body.get("spec") or {}
-    status = body.get("status") or {}
-    kept = {"metadata": metadata, "spec": spec, "status": status}
-    uncacheable = [part for part in ("spec", "status") if not _is_cacheable([kept[part]])]
-    problem = ""
-    if uncacheable:
-        parts = " and ".join(uncacheable)
-        problem = f"{parts}: nested too deeply, or a number too large: nothing that a Pod can hold"
-        kept["spec"] = {}  # With an empty spec, an unreadable Sandbox is never given a node.
-    if "status" in uncacheable:
-        kept["status"] = {}
-    encoded = msgspec.json.encode(kept)
-    # Copying saves memory in the cache, because the JSON encoder returns an oversized buffer.
-    content = bytes(memoryview(encoded))
-    phase = _phase_of(status)
-    return CachedSandbox(
-        uid=metadata["uid"],
-        namespace=metadata["namespace"],
-        name=metadata["name"],
-        resource_version=int(metadata["resourceVersion"]),
-        content=content,
-        problem=problem,
-        phase=phase,
-        waits_for=_waiting_reason(status) if phase == Phase.PENDING else "",
-        has_whole_status="status" not in uncacheable,
-        claimed_pod=_claimed_pod(status) if phase == Phase.RUNNING else "",
-    )
-
-
-def _claimed_pod(status: Mapping[str, Any]) -> str:
-    placement = status.get("placement")
-    if not isinstance(placement, dict):
-        return ""
-    return str(placement.get("podUID") or "")
-
-
-def _phase_of(status: object) -> str:
-    """Return a Sandbox's phase, or "New" if it is missing or unknown."""
-    if not isinstance(status, dict):
-        return NEW
-    return _PHASES.get(str(status.get("phase")), NEW)
-
-
-def _waiting_reason(status: Mapping[str, Any]) -> str:
-    """Return why a Pending Sandbox waits: "" if it is suspended or gives no reason, "Other" for an unknown one."""
-    conditions = status.get("conditions")
-    if not isinstance(conditions, list):
-        return ""
-    for condition in conditions:
-        if isinstance(condition, dict) and condition.get("type") == SandboxCondition.PLACED:
-            reason = str(condition.get("reason"))
-            if reason == PlacedReason.SUSPENDED:
-                return ""
-            return _REASONS.get(reason, OTHER)
-    return ""
-
-
-def lived_seconds(cached: CachedSandbox, wall_s: float) -> float | None:
-    """Return how long a Sandbox has run: None without a start time, 0 if clock skew makes it negative."""
-    try:
-        body = msgspec.json.decode(cached.content)
-        started_at = datetime.fromisoformat(body["status"]["startedAt"])
-    except (KeyError, TypeError, ValueError):
-        return None
-    return max(0.0, wall_s - started_at.timestamp())
-
-
-def _is_cacheable(values: Iterable[object], depth: int = 0) -> bool:
-    """Return whether JSON values have only valid Unicode and 64-bit integers, and are not nested too deeply."""
-    for value in values:
-        if isinstance(value, str):
-            if not value.isascii() and _SURROGATE.search(value):
-                return False
-        elif isinstance(value, dict):
-            keys_and_values = (*value.keys(), *value.values())
-            if depth >= _MAX_DEPTH or not _is_cacheable(keys_and_values, depth + 1):
-                return False
-        elif isinstance(value, list):
-            if depth >= _MAX_DEPTH or not _is_cacheable(value, depth + 1):
-                return False
-        elif isinstance(value, int) and not -(2**63) <= value < 2**64:
-            return False
-    return True
-
-
-def decode_sandbox(content: bytes) -> CachedSandbox:
-    """Decode a Sandbox into a cache entry. Raises ValueError, KeyError or RecursionError for invalid input."""
-    return cached_sandbox(decoded(content))
 
 
 def _model_key(model: ApiObject) -> Key:

@@ -49,7 +49,9 @@ class UnboundPods:
         """Return whether the operator may mark and bind Pods. Raises ApiError or Unreachable."""
         async with self._checking:
             if self._now_s() - self._checked_s >= _RECHECK_SECONDS:
-                is_permitted = await self._api.may("create", "binding") and await self._api.may("patch", "status")
+                is_permitted = await self._api.is_allowed("create", "binding") and await self._api.is_allowed(
+                    "patch", "status"
+                )
                 if self._is_permitted and not is_permitted:
                     LOG.warning(
                         "The operator may not create pods/binding and patch pods/status, so it leaves waiting Pods to "
@@ -59,7 +61,7 @@ class UnboundPods:
                 self._checked_s = self._now_s()
         return self._is_permitted
 
-    def doubt_permission(self) -> None:
+    def invalidate_permission(self) -> None:
         """Make the next call of `is_permitted` ask the API server again."""
         self._checked_s = -inf
 

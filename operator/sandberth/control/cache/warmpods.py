@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.claimbursts import ClaimBursts
-from sandberth.control.cache.stores import CachedSandbox
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.kube.names import Network, Phase
 from sandberth.kube.podbuilding.matching import Shape
@@ -73,7 +73,9 @@ class WarmPods:
         # The live Pods that Sandboxes have claimed, by the namespace and name of their pool.
         self.used: dict[tuple[str, str], dict[str, PodFacts]] = {}
         self.discarded: set[str] = set()  # The UIDs of warm Pods that must be deleted.
-        self.repelled_keys: Counter[str] = Counter()  # Counts the Pods whose anti-affinity selects by each label key.
+        self.anti_affinity_keys: Counter[str] = (
+            Counter()
+        )  # Counts the Pods whose anti-affinity selects by each label key.
         # For each Sandbox's UID, the node on which warm Pods were deleted so that the Sandbox's next Pod can run there.
         self.cleared: dict[str, ClearedNode] = {}
         self.claims = ClaimBursts()
@@ -120,7 +122,7 @@ class WarmPods:
             self.discarded.add(pod_uid)
             self._reindex(pod_uid)
 
-    def end_former_attempts(self) -> None:
+    def end_warm_attempts_of_claimed_pods(self) -> None:
         """At startup, avoid counting a claimed Pod twice if its node's last report still lists it as a warm Pod."""
         for (namespace, name), pods in self.used.items():
             cached = self._pool_named(namespace, name)
@@ -152,19 +154,19 @@ class WarmPods:
             if old is not None:
                 self.release(old.uid, discard=True)
             return
-        if old is not None and old.claimed_pod and old.claimed_pod != new.claimed_pod:
+        if old is not None and old.claimed_pod_uid and old.claimed_pod_uid != new.claimed_pod_uid:
             self.release(old.uid, discard=True)
-        if new.claimed_pod:
-            self.hold(new.uid, new.claimed_pod)
+        if new.claimed_pod_uid:
+            self.hold(new.uid, new.claimed_pod_uid)
         elif old is not None and new.phase in {Phase.RUNNING, Phase.SUCCEEDED, Phase.FAILED}:
             self.release(old.uid, discard=True)
 
     def apply_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         """Apply a Pod change to the indexes of warm and claimed Pods. Call this after updating the ledger."""
-        if old is not None and old.repelled_keys and not old.terminal:
-            self.repelled_keys -= Counter(old.repelled_keys)
-        if new is not None and new.repelled_keys and not new.terminal:
-            self.repelled_keys.update(new.repelled_keys)
+        if old is not None and old.anti_affinity_keys and not old.terminal:
+            self.anti_affinity_keys -= Counter(old.anti_affinity_keys)
+        if new is not None and new.anti_affinity_keys and not new.terminal:
+            self.anti_affinity_keys.update(new.anti_affinity_keys)
         if old is not None:
             self._remove_pod(old, is_still_warm=new is not None and new.warm is not None)
         if new is not None:

@@ -8,7 +8,7 @@ from sandberth.core.evenness import evenness
 from sandberth.core.placement.fleet import Fleet, Node
 
 INTERVAL_SECONDS = 5.0
-LENGTH = 361  # The dashboard's history keeps half an hour of samples, including the first and the last.
+MAX_SAMPLES = 361  # The dashboard's history keeps half an hour of samples, including the first and the last.
 
 
 class Spread(NamedTuple):
@@ -38,10 +38,10 @@ def _share_of(node: Node) -> float:
     return reconciled_cpu / node.facts.allocatable.cpu_millicores
 
 
-class History:
+class ImbalanceHistory:
     """Keeps the coefficient of variation of node load at fixed intervals. A value is None if nothing was placed."""
 
-    def __init__(self, length: int = LENGTH) -> None:
+    def __init__(self, length: int = MAX_SAMPLES) -> None:
         self._values: deque[float | None] = deque(maxlen=length)
 
     def add(self, cv: float | None) -> None:

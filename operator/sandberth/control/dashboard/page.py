@@ -8,7 +8,7 @@ import msgspec
 
 from sandberth import __version__
 from sandberth.control.cache.cluster import State
-from sandberth.control.dashboard.history import INTERVAL_SECONDS, History, Spread, shares_of, spread_of
+from sandberth.control.dashboard.history import INTERVAL_SECONDS, ImbalanceHistory, Spread, shares_of, spread_of
 from sandberth.control.dashboard.pagedata import Process, Queues, scoring_fields, snapshot
 from sandberth.control.dashboard.pools import pool_rows
 from sandberth.control.dashboard.rows import Rows
@@ -26,7 +26,7 @@ class Page:
         self._leader = leader
         self._queues = queues
         self._rows = Rows()
-        self._history = History()
+        self._history = ImbalanceHistory()
         self._run_id = uuid.uuid4().hex
         self._started_s = state.now_s()
         self.server = DashboardServer(self.compose, now_s=state.now_s)

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from sandberth.control.dashboard.newest import SnapshotCache
+from sandberth.control.dashboard.snapshotcache import SnapshotCache
 from sandberth.core.errors import SandberthError
 
 MAX_WATCHERS = 16

@@ -88,7 +88,7 @@ class Capacities:
             self.queue.add_after(name, 0.1)
         self._state.stores.observe_capacity(created)
 
-    async def write_view(self, node: Node, now: datetime) -> bool:
+    async def write_status(self, node: Node, now: datetime) -> bool:
         """Write a node's view and conditions if they differ from the stored ones; return whether they did.
 
         Raises ApiError or Unreachable. After a conflict it caches the latest version for the next call.

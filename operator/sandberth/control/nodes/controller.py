@@ -29,7 +29,7 @@ class NodeController:
         self._state = state
         self._is_active = False
         self.capacities = Capacities(state)
-        self._views = NodeStatusWriter(state, self.capacities, backlog)
+        self._status_writer = NodeStatusWriter(state, self.capacities, backlog)
         self._stuck_pods = StuckPods(state)
         self._full_nodes = FullNodes(state)
         state.stores.capacities.subscribe(self._check_owner)
@@ -63,7 +63,7 @@ class NodeController:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
-            views = group.create_task(self._views.run(), name="views")
+            views = group.create_task(self._status_writer.run(), name="views")
             stuck_pods = group.create_task(self._stuck_pods.run(), name="stuck Pods")
             full_nodes = group.create_task(self._full_nodes.run(), name="full nodes")
             await self.capacities.queue.run({"": Limiter(_WORKERS)})
@@ -73,27 +73,27 @@ class NodeController:
 
     def handle_node_change(self, change: NodeChange) -> None:
         """Update the node's status; give a new node its NodeCapacity."""
-        self._views.mark_changed(change.node.facts.uid)
+        self._status_writer.mark_changed(change.node.facts.uid)
         if change.is_new:
             self._enqueue(change.node.facts.name)
 
     def handle_node_deletion(self, node: NodeObject) -> None:
         """Forget the node. The garbage collector deletes its NodeCapacity."""
-        self._views.forget(node.metadata.uid)
+        self._status_writer.forget(node.metadata.uid)
 
     def handle_capacity_change(self, change: CapacityChange) -> None:
         """Update the status after a report or a change of settings."""
-        if change.settings_changed or change.view_is_due:
-            self._views.mark_changed(change.node.facts.uid)
+        if change.settings_changed or change.needs_status_write:
+            self._status_writer.mark_changed(change.node.facts.uid)
         elif change.has_new_report:
-            self._views.mark_load_changed(change.node.facts.uid)
+            self._status_writer.mark_load_changed(change.node.facts.uid)
         if change.settings_changed:
             report_low_overcommit(self._state, change.node)
 
     def handle_flags_change(self) -> None:
         """Update the status of every NodeCapacity, because the flags decide how load is counted."""
         for uid in self._state.fleet.nodes:
-            self._views.mark_load_changed(uid)
+            self._status_writer.mark_load_changed(uid)
 
     def _check_owner(self, old: NodeCapacity | None, new: NodeCapacity | None) -> None:
         capacity = new or old
@@ -111,7 +111,7 @@ class NodeController:
             return
         node = self._state.fleet.by_name(pod.node_name)
         if node is not None:
-            self._views.mark_load_changed(node.facts.uid, pod_added_or_removed=old is None or new is None)
+            self._status_writer.mark_load_changed(node.facts.uid, pod_added_or_removed=old is None or new is None)
 
     def _enqueue(self, name: str) -> None:
         if self._is_active:

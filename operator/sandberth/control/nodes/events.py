@@ -2,7 +2,7 @@
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import failing_message
-from sandberth.control.telemetry.events import About
+from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.core.placement.fleet import Node
 from sandberth.flags import low_overcommit
 from sandberth.kube import names
@@ -26,7 +26,7 @@ def report_failing_starts(state: State, node: Node) -> None:
 
 
 def _report(state: State, node: Node, reason: str, message: str) -> None:
-    about = About("v1", "Node", "default", node.facts.name, node.facts.uid)
+    about = InvolvedObject("v1", "Node", "default", node.facts.name, node.facts.uid)
     now_s = state.now_s()
     if state.events.allows(about, reason, now_s):
         state.events.record(state.metrics, now_s, about, reason, message)
@@ -37,5 +37,5 @@ def report_low_overcommit(state: State, node: Node) -> None:
     capacity = state.stores.capacities.by_name("", node.facts.name)
     message = low_overcommit("spec.overcommitPercent", node.settings.overcommit_percent)
     if capacity is not None and message is not None:
-        about = About(names.API_VERSION, names.NODECAPACITY_KIND, "default", capacity.name, capacity.uid)
+        about = InvolvedObject(names.API_VERSION, names.NODECAPACITY_KIND, "default", capacity.name, capacity.uid)
         state.events.record(state.metrics, state.now_s(), about, names.LOW_OVERCOMMIT, message, case=message)

@@ -100,7 +100,7 @@ class NodeStatusWriter:
             # watch event, so write the NodeCapacity's status again later.
             self.mark_load_changed(uid)
         try:
-            return await self._capacities.write_view(node, utc(self._state.wall_s()))
+            return await self._capacities.write_status(node, utc(self._state.wall_s()))
         except SandberthError as error:
             # A conflict means that the reporter has just updated the NodeCapacity, so queue the status write again.
             if isinstance(error, ApiError) and error.conflict:

@@ -8,7 +8,7 @@ from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.notes import PoolNotes
 from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.attempt import Attempts, OpenRequest
-from sandberth.control.scheduling.autoscalers import ask_for_node, for_autoscalers, may_meet_full_nodes
+from sandberth.control.scheduling.autoscalers import ask_for_node, needs_full_node_term, with_full_node_term
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, OS_LABEL, Constraints
 from sandberth.core.nodes.facts import Allocatable, NodeFacts
 from sandberth.kube.podbuilding import launcher
@@ -30,7 +30,7 @@ async def ask_for_nodes(state: State, template: Template, notes: PoolNotes, inve
     if not await state.unbound.is_permitted():
         return
 
-    must_avoid_full_nodes = may_meet_full_nodes(state, template.requirements)
+    must_avoid_full_nodes = needs_full_node_term(state, template.requirements)
     if must_avoid_full_nodes and not notes.avoids_full_nodes:
         # A Pod's anti-affinity is immutable, so the Pods without it are replaced.
         for pod in inventory.unbound:
@@ -66,7 +66,7 @@ def _build_unbound_pod(state: State, template: Template, notes: PoolNotes) -> di
     own_selector = pod["spec"].get("nodeSelector") or {}
     pod["spec"]["nodeSelector"] = {**node.labels, **own_selector}
     if notes.avoids_full_nodes:
-        return for_autoscalers(state, pod)
+        return with_full_node_term(state, pod)
     return pod
 
 

@@ -46,13 +46,13 @@ _IGNORE_SECONDS = 300.0
 class WaitingSandboxes(Protocol):
     """The interface through which preemption sees and retries the Sandboxes that wait for a node or for quota."""
 
-    def without_node(self) -> list[Demand]:
+    def demands_without_node(self) -> list[Demand]:
         """Return the requirements of the Sandboxes that wait for a node, in the order in which they get room."""
 
     def keep_from_pool(self, requirements: Requirements, node: Node) -> bool:
         """Keep a node from a new warm Pod if a waiting Sandbox needs the room. Return whether it was kept."""
 
-    def over_quota(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
+    def quota_rejections(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
         """Yield the UID and error message of each waiting Sandbox that a quota has rejected since `since_s`."""
 
     def retry_without_node(self) -> None:
@@ -76,11 +76,11 @@ class Preemption:
         self._state = state
         self._sandboxes = sandboxes
         self._conflicts = Conflicts(state)
-        self._quotas = QuotaPreemption(state, sandboxes.over_quota)
+        self._quotas = QuotaPreemption(state, sandboxes.quota_rejections)
         self._unschedulable: dict[str, _Unschedulable] = {}
         self._victims: set[str] = set()  # The UIDs of the warm Pods that the last round of preemption chose to delete.
         self._deleted: set[str] = set()  # The UIDs of preempted Pods that are still in the cache.
-        self._deletes = asyncio.Semaphore(state.api.deletes.most)
+        self._deletes = asyncio.Semaphore(state.api.deletes.max_limit)
         state.stores.pods.subscribe(self._handle_pod)
 
     def must_wait(self, pool: SandboxPool) -> bool:
@@ -167,7 +167,7 @@ class Preemption:
         state = self._state
         now_s = state.now_s()
         plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of, now_s=now_s)
-        for demand in self._sandboxes.without_node()[-_MAX_DEMANDS_PER_ROUND:]:
+        for demand in self._sandboxes.demands_without_node()[-_MAX_DEMANDS_PER_ROUND:]:
             plan.add(demand)
         for each in reversed(pods):
             is_still_waiting = each.pod.uid in self._unschedulable

@@ -45,11 +45,11 @@ _NO_TRIES = _Tries()
 
 
 class QuotaPreemption:
-    """Tracks for which Sandboxes quota was freed. `over_quota` is `WaitingSandboxes.over_quota`."""
+    """Tracks for which Sandboxes quota was freed. `quota_rejections` is `WaitingSandboxes.quota_rejections`."""
 
-    def __init__(self, state: State, over_quota: Callable[[str, float], Iterator[tuple[str, str]]]) -> None:
+    def __init__(self, state: State, quota_rejections: Callable[[str, float], Iterator[tuple[str, str]]]) -> None:
         self._state = state
-        self._over_quota = over_quota
+        self._over_quota = quota_rejections
         self._freed_s: dict[str, float] = {}  # By namespace.
         self._quotas: dict[tuple[str, str], _CachedQuota] = {}  # By namespace and name.
         self._tries: dict[str, _Tries] = {}  # By the Sandbox's UID.

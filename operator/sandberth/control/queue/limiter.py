@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from math import inf
 
 SLOW_SECONDS = 1.0
-HANGING_FACTOR = 3  # Including the work that hangs, at most this many times the maximum limit runs at once.
+MAX_IN_FLIGHT_FACTOR = 3  # Including the work that hangs, at most this many times the maximum limit runs at once.
 # A limit is multiplied by one of these factors when it is lowered.
 _SLOW_FACTOR = 0.8
 _BUSY_FACTOR = 0.5
@@ -51,7 +51,7 @@ class Limiter:
     """Admits between `min_limit` and `max_limit` pieces of work at once. Only `adjust` lowers the limit."""
 
     def __init__(self, max_limit: int, *, min_limit: int = 2, clock: Callable[[], float] = time.monotonic) -> None:
-        self.most = max_limit
+        self.max_limit = max_limit
         self._min_limit = min(min_limit, max_limit)
         self.in_flight = 0
         self._clock = clock
@@ -71,7 +71,7 @@ class Limiter:
             return True
         hanging = sum(running.count for running in self._running.values() if self._hangs(running))
         progressing = self.in_flight - hanging
-        return progressing < shared_limit and self.in_flight < HANGING_FACTOR * self.most
+        return progressing < shared_limit and self.in_flight < MAX_IN_FLIGHT_FACTOR * self.max_limit
 
     def admits(self, tenant: str) -> bool:
         """Return whether a tenant is below its own limit."""
@@ -121,7 +121,7 @@ class Limiter:
             factor = _SLOW_FACTOR
         if tenant not in self._lowered:
             self._forget_old_limits(now_s)
-            self._lowered[tenant] = _Limit(float(self.most))
+            self._lowered[tenant] = _Limit(float(self.max_limit))
         own = self._lowered[tenant]
         own.webhook_failure = webhook_failure
         own.lower(factor, self._min_limit, now_s)
@@ -129,20 +129,20 @@ class Limiter:
             self._shared.lower(_BUSY_FACTOR, self._min_limit, now_s)
 
     def _increase_limits(self, tenant: str) -> None:
-        self._shared.increase(self.most)
+        self._shared.increase(self.max_limit)
         own = self._lowered.get(tenant)
         if own is None:
             return
-        own.increase(self.most)
+        own.increase(self.max_limit)
         own.webhook_failure = ""
-        if own.value == self.most:
+        if own.value == self.max_limit:
             del self._lowered[tenant]
 
     def _forget_old_limits(self, now_s: float) -> None:
         self._lowered = {tenant: limit for tenant, limit in self._lowered.items() if limit.was_lowered_recently(now_s)}
 
     def _limit_of(self, tenant: str) -> float:
-        return self._lowered[tenant].value if tenant in self._lowered else self.most
+        return self._lowered[tenant].value if tenant in self._lowered else self.max_limit
 
     def _hangs(self, running: _Running) -> bool:
         return self._clock() - running.progress_s >= SLOW_SECONDS

@@ -92,20 +92,20 @@ class NodeQueue(Generic[G]):
         turn = self._turns.get(ticket.namespace, inf)
         return precedence, turn, ticket
 
-    def firsts(self) -> list[tuple[Ticket, G]]:
+    def heads(self) -> list[tuple[Ticket, G]]:
         """Return the first Sandbox of each group, in order."""
-        return self._firsts_of(self._groups)
+        return self._heads_of(self._groups)
 
-    def firsts_for(self, node_labels: Iterable[Label], uids: Iterable[str]) -> list[tuple[Ticket, G]]:
-        """Like `firsts`, but only for the groups that could select a node, and for those of the given Sandboxes."""
+    def heads_for(self, node_labels: Iterable[Label], uids: Iterable[str]) -> list[tuple[Ticket, G]]:
+        """Like `heads`, but only for the groups that could select a node, and for those of the given Sandboxes."""
         groups = {self._members[uid].group for uid in uids if uid in self._members}
         for label in (None, *node_labels):
             groups.update(self._groups_by_label.get(label, ()))
-        return self._firsts_of(groups)
+        return self._heads_of(groups)
 
-    def _firsts_of(self, groups: Iterable[G]) -> list[tuple[Ticket, G]]:
-        firsts = [(self._first(group), group) for group in groups]
-        return sorted(firsts, key=lambda first: self.position(*first))
+    def _heads_of(self, groups: Iterable[G]) -> list[tuple[Ticket, G]]:
+        heads = [(self._first(group), group) for group in groups]
+        return sorted(heads, key=lambda first: self.position(*first))
 
     def since_s(self, uid: str) -> float:
         """Return when a Sandbox began to wait, which is now if it does not wait."""
@@ -179,7 +179,7 @@ class NodeQueue(Generic[G]):
     def wake(self) -> None:
         """Retry the first Sandbox of each group."""
         self._is_wake_scheduled = False
-        for _, group in self.firsts():
+        for _, group in self.heads():
             self._try_first(group)
 
     def _is_in_group(self, uid: str, group: G) -> bool:

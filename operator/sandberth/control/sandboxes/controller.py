@@ -20,9 +20,9 @@ from typing import Any
 import kopf
 from pydantic import ValidationError
 
+from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
-from sandberth.control.cache.stores import CachedSandbox
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.deletes import Remover
@@ -33,6 +33,7 @@ from sandberth.control.sandboxes.lifetime import Lifetime
 from sandberth.control.sandboxes.notes import NotesBySandbox
 from sandberth.control.sandboxes.placing.claims import Claims
 from sandberth.control.sandboxes.placing.creates import Creates
+from sandberth.control.sandboxes.placing.gathering import Gatherer
 from sandberth.control.sandboxes.placing.placer import Placer
 from sandberth.control.sandboxes.pods import Pods
 from sandberth.control.sandboxes.reads import Reader
@@ -46,7 +47,7 @@ from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.attempt import Attempts
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered
-from sandberth.control.telemetry.logfilter import EVERY_ONE
+from sandberth.control.telemetry.logfilter import NEVER_SUPPRESS
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.names import QUEUED
@@ -68,7 +69,6 @@ class SandboxController:
 
     def __init__(self, state: State, handlers: EventHandlers) -> None:
         self._state = state
-        self._is_active = False
         self.notes = NotesBySandbox(state.now_s)
         self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._lane_of)
         self.waits = Waits(state, self.notes, self.queue)
@@ -79,12 +79,13 @@ class SandboxController:
         self._lifetime = Lifetime(state, self._reader, self._writer, self._remover, self.waits)
         self._claims = Claims(state, self._reader, self._writer, self.waits, self._lifetime)
         creates = Creates(state, self._reader, self._binder, self._writer, self.waits)
-        self._placer = Placer(state, self._reader, self._writer, self._remover, self.waits, self._claims, creates)
+        gatherer = Gatherer(state, self._reader, self.waits, self._claims)
+        self._placer = Placer(state, gatherer, self._writer, self._remover, self.waits, self._claims, creates)
         self._pods = Pods(
             state, self._reader, self._writer, self._remover, self._lifetime, Evictions(state), FailedStarts(state)
         )
         self._history = History(state.stores)
-        self._triggers = Triggers(state, self.notes, self.queue, self.waits, is_active=lambda: self._is_active)
+        self._triggers = Triggers(state, self.notes, self.queue, self.waits)
         self._triggers.connect(handlers)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
@@ -98,15 +99,12 @@ class SandboxController:
 
     def resync(self) -> None:
         """Queue every Sandbox, also deleted ones that left a Pod, and from now on each one that changes."""
-        self._is_active = True
+        self._triggers.activate()
         oldest_first = sorted(self._state.stores.sandboxes, key=lambda seen: seen.resource_version)
         for seen in oldest_first:
             self.queue.add(seen.uid)
         for owner_uid in self._state.pods_of:
             self.queue.add(owner_uid)
-
-    def handle_flags_change(self) -> None:
-        self._triggers.handle_flags_change()
 
     def close(self) -> None:
         self.queue.close()
@@ -137,7 +135,7 @@ class SandboxController:
         for seen in self._state.stores.sandboxes:
             pod = self._state.pod_of(seen.uid)
             needs_placing = pod is None or pod.unbound is not None
-            if seen.waits_for in QUEUED and needs_placing:
+            if seen.waiting_reason in QUEUED and needs_placing:
                 with suppress(ValidationError):
                     yield self._begin_work(seen)
 
@@ -149,7 +147,7 @@ class SandboxController:
             namespace = "" if pod is None else pod.namespace
             return _DELETES, namespace
         if pod is None or pod.unbound is not None:
-            lane = _CLAIMS if seen.claimed_pod else _CREATES
+            lane = _CLAIMS if seen.claimed_pod_uid else _CREATES
         elif pod.bound and pod.phase == "Pending" and not pod.deleting:
             lane = _STARTS
         else:
@@ -180,7 +178,7 @@ class SandboxController:
         # 1. A Sandbox that no longer exists only needs its Pod deleted.
         seen = self._state.stores.sandboxes.get(uid)
         if seen is None:
-            LOG.debug("Sandbox %s: deleted, step %s.", uid, Step.CLEAN_UP.name, extra=EVERY_ONE)
+            LOG.debug("Sandbox %s: deleted, step %s.", uid, Step.CLEAN_UP.name, extra=NEVER_SUPPRESS)
             return await self._clean_up_deleted(uid)
 
         # 2. One that cannot be parsed only gets a condition that says why.
@@ -195,7 +193,7 @@ class SandboxController:
         wall_s = self._state.wall_s()
         step = next_step(attempt, work.sandbox, wall_s)
         text = "Sandbox %s/%s: stage %s, step %s."
-        LOG.debug(text, seen.namespace, seen.name, attempt.stage.name, step.name, extra=EVERY_ONE)
+        LOG.debug(text, seen.namespace, seen.name, attempt.stage.name, step.name, extra=NEVER_SUPPRESS)
 
         # 4. Act. The timer for the shutdown time is set first, so that an error cannot delay it.
         seconds_left = seconds_until_shutdown(work.sandbox, wall_s)
@@ -210,7 +208,7 @@ class SandboxController:
         if attempt.pod is None:
             self._history.forget(work.uid)
             return attempt
-        attempts.count(work.number_of(attempt.pod))
+        attempts.note_pod_made(work.number_of(attempt.pod))
         if not attempt.pod_exists and attempt.stage is not Stage.UNANSWERED:
             self._binder.adopt(attempts, attempt.pod)  # The Pod existed, which settles any open request.
         return attempt
@@ -338,14 +336,14 @@ class SandboxController:
         if duplicate is None:
             return pod
         await self._remover.remove(work, duplicate)
-        claimed = self._state.stores.pods.get(work.seen.claimed_pod)
+        claimed = self._state.stores.pods.get(work.seen.claimed_pod_uid)
         if claimed is None or claimed.owner_uid != work.uid:
             return None  # The warm Pod counts only once it has been handed over.
         return claimed
 
     def _duplicate_cold_pod(self, work: Work) -> PodFacts | None:
         """Return the cold Pod that a former leader created for a Sandbox that has claimed a warm one."""
-        if not work.seen.claimed_pod:
+        if not work.seen.claimed_pod_uid:
             return None
         pod = self._state.stores.pods.by_name(work.sandbox.namespace, work.sandbox.name)
         if pod is None or pod.owner_uid != work.uid or pod.claimed:

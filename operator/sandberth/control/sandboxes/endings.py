@@ -9,7 +9,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason
-from sandberth.kube.resources.pods import REJECTED, UNSEEN_EXITS, PodFacts
+from sandberth.kube.resources.pods import REJECTION_PREFIX, UNSEEN_EXITS, PodFacts
 
 MAX_FAILED_STARTS = 3
 MAX_EVICTIONS = 5
@@ -121,7 +121,7 @@ def may_have_run(pod: PodFacts) -> bool:
 
 def cause_of(pod: PodFacts) -> Cause:  # noqa: PLR0911 - Each cause has its own return.
     """Return what has ended a terminal Pod. The phase comes last, because a stopped program may exit with 0."""
-    if pod.message.startswith(REJECTED):
+    if pod.message.startswith(REJECTION_PREFIX):
         return Cause.START_FAILED if pod.reason in _REJECTED_EVERYWHERE and not pod.ran else Cause.REJECTED
     if pod.reason == "Evicted" and OWN_DISK_LIMIT.match(pod.message):
         return Cause.OWN_FAULT

@@ -2,18 +2,18 @@
 
 from pydantic import ValidationError
 
+from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.phases import PhaseCounts
-from sandberth.control.cache.stores import CachedSandbox
-from sandberth.control.telemetry.events import About
+from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.kube import names
 from sandberth.kube.names import SandboxCondition
 
 REPORT_AFTER_SECONDS = 30.0  # Shorter waits are normal.
 
 
-def reference_to(seen: CachedSandbox) -> About:
-    return About(names.API_VERSION, names.SANDBOX_KIND, seen.namespace, seen.name, seen.uid)
+def reference_to(seen: CachedSandbox) -> InvolvedObject:
+    return InvolvedObject(names.API_VERSION, names.SANDBOX_KIND, seen.namespace, seen.name, seen.uid)
 
 
 def report_long_waits(state: State, phase_counts: PhaseCounts) -> None:

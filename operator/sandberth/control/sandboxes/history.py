@@ -7,7 +7,8 @@ a change of leader.
 
 from msgspec.structs import replace
 
-from sandberth.control.cache.stores import CachedSandbox, Stores
+from sandberth.control.cache.cachedsandbox import CachedSandbox
+from sandberth.control.cache.stores import Stores
 from sandberth.kube.names import Phase
 from sandberth.kube.podbuilding.building import CONTAINER
 from sandberth.kube.resources.podexits import FinalExit

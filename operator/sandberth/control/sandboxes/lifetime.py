@@ -51,7 +51,7 @@ class Lifetime:
         return await self._writer.write_attempt_ended(work, number, outcome, ending.cause)
 
     async def record_loss(self, work: Work, last: PodFacts | None) -> Result:
-        ending = missing_ending(work.status, last, work.notes.pod.taken_by or "")
+        ending = missing_ending(work.status, last, work.notes.pod.removal_reason or "")
         return await self._end_if_pod_is_gone(work, ending)
 
     async def withdraw(self, work: Work, pod: PodFacts, *, pod_exists: bool) -> Result:

@@ -6,7 +6,8 @@ These notes may be lost at any moment. A restart recovers everything essential f
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from sandberth.control.queue.backoff import Backoff, ExcludedNodes
+from sandberth.control.queue.backoff import Backoff
+from sandberth.control.queue.exclusions import ExcludedNodes
 from sandberth.control.scheduling.attempt import Attempts, PodTimer
 from sandberth.control.scheduling.warmstart import Hit
 from sandberth.core.placement.fit import Requirements
@@ -18,8 +19,8 @@ class PlacingNotes:
     requirements: Requirements | None = None
     checked_generation: int = 0
     root_is_forbidden: bool = False  # True once Pod Security has rejected the Sandbox's Pod for running as root.
-    has_adapted: bool = False  # True once its Pod was rebuilt immediately after a rejection that may be avoidable.
-    has_asked_in_vain: bool = False  # True once its unbound Pod was replaced for failing to get a node.
+    has_rebuilt_pod: bool = False  # True once its Pod was rebuilt immediately after a rejection that may be avoidable.
+    has_replaced_ineffective_pod: bool = False  # True once its unbound Pod was replaced for failing to get a node.
     waits_since_s: float | None = None
     dry_run: tuple[str, PodFacts | None] | None = None  # What its Pod was made from, and what admission made of it.
 
@@ -56,7 +57,7 @@ class ClaimNotes:
 class PodNotes:
     start_is_counted: bool = False
     # Why the cluster is removing the Sandbox's Pod, such as an eviction or a deleted node, if known.
-    taken_by: str | None = None
+    removal_reason: str | None = None
     unschedulable: PodTimer = field(default_factory=PodTimer)
     ended: PodTimer = field(default_factory=PodTimer)
     no_address: PodTimer = field(default_factory=PodTimer)
@@ -86,7 +87,7 @@ class SandboxNotes:
         self.backoff.end()
         self.excluded.forget_counts()
         self.attempts.record = None
-        self.pod.taken_by = None
+        self.pod.removal_reason = None
 
 
 class NotesBySandbox(dict[str, SandboxNotes]):

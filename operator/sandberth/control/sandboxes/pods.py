@@ -91,7 +91,7 @@ class Pods:
     async def _update_status(self, work: Work, pod: PodFacts) -> Result:
         notes = work.notes
         node_is_gone = await self._reader.confirm_node_gone(pod)
-        notes.pod.taken_by = f"node {pod.node_name} is gone" if node_is_gone else pod.disruption
+        notes.pod.removal_reason = f"node {pod.node_name} is gone" if node_is_gone else pod.disruption
         if node_is_gone:
             # A Pod whose Node was deleted is lost, even if its status still says Running.
             result = await self._remover.remove(work, pod)
@@ -108,7 +108,7 @@ class Pods:
             attempt=work.number_of(pod),
             stamp=work.stamp,
             node_ready=node_is_gone or node is None or node.facts.ready,
-            taken_by=notes.pod.taken_by,
+            removal_reason=notes.pod.removal_reason,
             placed_message=message,
             record=record,
         )
@@ -212,7 +212,7 @@ class Pods:
         message = f"the Pod waits for {scheduler} to bind it to any node"
         if pod.unschedulable:
             message += f": {pod.unschedulable}"
-        if unlisted := self._state.fleet.unlisted(pod.requests):
+        if unlisted := self._state.fleet.unlisted_resources(pod.requests):
             message = f"no node lists {', '.join(unlisted)}: check the name, or add a node or driver; {message}"
         return message
 

@@ -3,8 +3,8 @@
 The results are applied to the cache, so the next reconcile sees them.
 """
 
+from sandberth.control.cache.cachedsandbox import cached_sandbox
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.stores import cached_sandbox
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.api.paths import node_path, pod_path, sandbox_path
 from sandberth.kube.podbuilding.template import lost_fields
@@ -89,10 +89,10 @@ class Reader:
         if found is not None:
             pods.observe(convert_pod(found), in_stream=False)
         else:
-            cached = pods.get(work.seen.claimed_pod)
+            cached = pods.get(work.seen.claimed_pod_uid)
             if cached is not None and cached.namespace == work.sandbox.namespace:
                 pods.observe(cached, deleted=True, in_stream=False)
-        return pods.get(work.seen.claimed_pod)
+        return pods.get(work.seen.claimed_pod_uid)
 
     async def reread_pod(self, uid: str, pod: PodFacts) -> PodFacts | None:
         """Read the cached `pod` again from the API server, and return the Sandbox's current Pod.

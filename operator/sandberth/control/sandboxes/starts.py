@@ -12,9 +12,9 @@ from sandberth.control.sandboxes.endings import MAX_FAILED_STARTS, Cause, Ending
 from sandberth.control.sandboxes.result import DONE, Result
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.requirements import Validator
-from sandberth.core.nodes.health import HICCUP_SECONDS
+from sandberth.core.nodes.health import NO_ADDRESS_GRACE_SECONDS
 from sandberth.core.placement.eligibility import can_ever_fit, rejection
-from sandberth.kube.resources.pods import NO_PLATFORM, PodFacts
+from sandberth.kube.resources.pods import PLATFORM_MISMATCH, PodFacts
 
 # What runtimes say if the registry does not have an image. A bare "not found" proves nothing, because they also say it
 # about a layer that the node has collected during the pull. Each wording has a space, so no image's name can match.
@@ -59,7 +59,7 @@ class FailedStarts:
         if not pod.lacks_network:
             return False
         since_s = work.notes.pod.no_address.start(pod.uid, work.now_s)
-        if work.now_s >= since_s + HICCUP_SECONDS:
+        if work.now_s >= since_s + NO_ADDRESS_GRACE_SECONDS:
             return False
         return not await self.has_another_node(work, pod, with_room=True)
 
@@ -68,7 +68,7 @@ class FailedStarts:
         excluded = work.notes.excluded
         node = self._state.fleet.by_name(pod.node_name)
         excluded.count_failed_start(pod.uid, node, work.now_s, lacks_address=pod.lacks_network)
-        if node is not None and NO_PLATFORM.search(pod.start_failure):
+        if node is not None and PLATFORM_MISMATCH.search(pod.start_failure):
             excluded.avoid_architecture_of(node, work.sandbox.spec)
 
     async def is_last_try(self, work: Work, pod: PodFacts) -> bool:
@@ -87,7 +87,7 @@ class FailedStarts:
             return False
         parameters = state.flags.parameters
         failing = failing_nodes(state, work.sandbox.namespace)
-        wrong_architecture = tried.of_wrong_architecture(state.fleet.nodes, work.sandbox.spec)
+        wrong_architecture = tried.nodes_with_wrong_architecture(state.fleet.nodes, work.sandbox.spec)
         excluded = failing.union(tried.failed_nodes, wrong_architecture)
         others = (node for node in state.fleet.nodes.values() if node.facts.name != pod.node_name)
         if with_room:
@@ -121,7 +121,7 @@ def _image_problem(failure: str) -> str:
         return "its node lacks its image, so load it there or change imagePullPolicy"
     if not failure.startswith(_PULL_FAILURES):
         return ""
-    if NO_PLATFORM.search(failure):
+    if PLATFORM_MISMATCH.search(failure):
         return "its image is not built for the architecture of any node that it may use"
     return "its image does not exist" if _NO_SUCH_IMAGE.search(failure) else ""
 

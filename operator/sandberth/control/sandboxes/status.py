@@ -149,7 +149,7 @@ def pod_status(
     attempt: int,
     stamp: Stamp,
     node_ready: bool,
-    taken_by: str | None,
+    removal_reason: str | None,
     placed_message: str,
     record: Decision | None,
 ) -> SandboxStatus:
@@ -178,7 +178,7 @@ def pod_status(
         }
     )
     status = _with_placed(status, pod.node_name, placed_message, has_moved=has_moved, stamp=stamp)
-    reason, message = _readiness(pod, node_ready=node_ready, taken_by=taken_by)
+    reason, message = _readiness(pod, node_ready=node_ready, removal_reason=removal_reason)
     is_ready = reason is ReadyReason.POD_READY
     return with_condition(status, SandboxCondition.READY, reason, message, is_true=is_ready, stamp=stamp)
 
@@ -276,7 +276,7 @@ def _past_state(condition: Condition) -> str:
     return f"{condition.reason}: {message}".rstrip(": ")
 
 
-def _readiness(pod: PodFacts, *, node_ready: bool, taken_by: str | None) -> tuple[ReadyReason, str]:
+def _readiness(pod: PodFacts, *, node_ready: bool, removal_reason: str | None) -> tuple[ReadyReason, str]:
     """Return the reason and the message of the condition Ready."""
     if not pod.bound and not pod.deleting:
         # The message stays empty until the Pod is unschedulable. A normal start thus saves one status write.
@@ -285,7 +285,7 @@ def _readiness(pod: PodFacts, *, node_ready: bool, taken_by: str | None) -> tupl
     if not node_ready:
         return ReadyReason.NODE_UNREACHABLE, f"node {pod.node_name} is not ready; the Pod counts as alive"
     if pod.deleting:
-        why = f": {taken_by}" if taken_by else ""
+        why = f": {removal_reason}" if removal_reason else ""
         return ReadyReason.POD_LOST, f"the Pod is being deleted{why}"
     if pod.ready and pod.phase == "Running":
         return ReadyReason.POD_READY, ""

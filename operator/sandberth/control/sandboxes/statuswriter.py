@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 from pydantic import ValidationError
 
+from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.stores import CachedSandbox
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.endings import Cause, Finish, Retry
 from sandberth.control.sandboxes.events import reference_to
@@ -87,7 +87,7 @@ class StatusWriter:
         if cause is Cause.NODE_RAN_SHORT:
             placement = placement.model_copy(update={"evictions": work.evictions + 1})
         status = statuses.waiting_status(work.status, reason, message, stamp=work.stamp, record=placement)
-        if cause is Cause.WITHDRAWN and work.seen.claimed_pod:
+        if cause is Cause.WITHDRAWN and work.seen.claimed_pod_uid:
             status = status.model_copy(update={"started_at": None})  # The claim had set it in advance.
         await self.write(work, status)
         self._state.metrics.attempts_ended.labels(reason.value).inc()

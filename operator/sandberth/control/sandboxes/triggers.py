@@ -3,12 +3,10 @@
 These handlers run for every change in the cache, so they do no I/O and leave all decisions to the reconcile.
 """
 
-from collections.abc import Callable
-
 from sandberth.control.cache.accounting import nomination_of
+from sandberth.control.cache.cachedsandbox import NEW, CachedSandbox, running_seconds
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange, lost_its_owner
-from sandberth.control.cache.stores import NEW, CachedSandbox, lived_seconds
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.notes import NotesBySandbox
 from sandberth.control.sandboxes.waiting import Waits
@@ -19,16 +17,14 @@ from sandberth.kube.resources.pods import PodFacts
 
 
 class Triggers:
-    """Reacts to changes in the cache. It ignores them unless `is_active()`, so a standby queues nothing."""
+    """Reacts to changes in the cache. It ignores them until it is activated, so a standby queues nothing."""
 
-    def __init__(
-        self, state: State, notes: NotesBySandbox, queue: WorkQueue[str], waits: Waits, *, is_active: Callable[[], bool]
-    ) -> None:
+    def __init__(self, state: State, notes: NotesBySandbox, queue: WorkQueue[str], waits: Waits) -> None:
         self._state = state
         self._notes = notes
         self._queue = queue
         self._waits = waits
-        self._is_active = is_active
+        self._is_active = False
 
     def connect(self, handlers: EventHandlers) -> None:
         self._state.stores.sandboxes.subscribe(self._handle_sandbox)
@@ -36,18 +32,21 @@ class Triggers:
         self._state.networks.subscribe(self._handle_network_change)
         handlers.subscribe(self)
 
+    def activate(self) -> None:
+        self._is_active = True
+
     # --- Sandboxes and their networks ---
 
     def _handle_sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         seen = new or old
-        if seen is None or not self._is_active():
+        if seen is None or not self._is_active:
             return
         if old is None:
             # Creating the Sandbox's notes starts the measurement of its start latency.
             notes = self._notes.ensure(seen.uid)
             notes.first_version = seen.resource_version
         elif new is None and old.phase == Phase.RUNNING:
-            lived = lived_seconds(old, self._state.wall_s())
+            lived = running_seconds(old, self._state.wall_s())
             if lived is not None:
                 self._state.metrics.lifetime_seconds.labels(DELETED).observe(lived)
         if seen.uid != self._state.own_write_uid:
@@ -55,7 +54,7 @@ class Triggers:
 
     def _handle_network_change(self, namespace: str) -> None:
         """Queue a namespace's Sandboxes that may wait for their network. Those that wait for a node keep their turn."""
-        if not self._is_active():
+        if not self._is_active:
             return
         for seen in self._state.stores.sandboxes:
             if seen.namespace != namespace:
@@ -67,7 +66,7 @@ class Triggers:
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         pod = new or old
-        if pod is None or not self._is_active():
+        if pod is None or not self._is_active:
             return
         is_gone = new is None
         if is_gone:
@@ -89,7 +88,7 @@ class Triggers:
             return
         notes = self._notes.get(pod.owner_uid)
         if notes is not None:
-            notes.pod.taken_by = pod.disruption
+            notes.pod.removal_reason = pod.disruption
 
     def _enqueue_owner(self, pod: PodFacts, *, is_gone: bool) -> None:
         owner_uid = pod.owner_uid
@@ -135,14 +134,14 @@ class Triggers:
     def handle_capacity_change(self, change: CapacityChange) -> None:
         if change.settings_changed:
             self._wake_waiting()
-        elif change.has_new_report and self._is_active():
+        elif change.has_new_report and self._is_active:
             self._waits.for_node.recheck_soon()  # The node may have fallen below the memory ceiling.
 
     def handle_flags_change(self) -> None:
         self._wake_waiting()
 
     def _enqueue_sandboxes_on(self, node_name: str) -> None:
-        if not self._is_active():
+        if not self._is_active:
             return
         for pod in self._state.stores.pods:
             if pod.owner_uid is not None and pod.node_name == node_name:
@@ -150,7 +149,7 @@ class Triggers:
 
     def _wake_waiting(self) -> None:
         """Retry the waiting Sandboxes, once per batch of changes."""
-        if self._is_active():
+        if self._is_active:
             self._waits.retry_without_node()
 
 

@@ -116,12 +116,12 @@ class Waits:
         has_kept_node = self._kept.has_node(ticket.uid)
         return is_blocked, -priority, not has_kept_node
 
-    def without_node(self) -> list[Demand]:
+    def demands_without_node(self) -> list[Demand]:
         """Return what the Sandboxes that wait for a node need, in the order in which they get room."""
         demands = []
         kept = self._kept.nodes()
         kept_for_earlier: frozenset[str] = frozenset()
-        for ticket, group in self.for_node.firsts():
+        for ticket, group in self.for_node.heads():
             count = self.for_node.size_of(group)
             demands.append(Demand(group.requirements, count, group.excluded | kept_for_earlier))
             if ticket.uid in kept:
@@ -140,8 +140,8 @@ class Waits:
         """Keep a node from a Sandbox if one ahead of it needs the room. Return whether it was kept."""
         parameters = self._state.flags.parameters
         now_s = self._state.now_s()
-        firsts = self.for_node.firsts_for(node.facts.labels.items(), self._kept.sandboxes())
-        waiters = [self._waiter(first, group) for first, group in firsts]
+        heads = self.for_node.heads_for(node.facts.labels.items(), self._kept.sandboxes())
+        waiters = [self._waiter(first, group) for first, group in heads]
         asker = self._waiter(ticket, Group(requirements, frozenset()))
         self._kept.review(waiters, parameters, now_s)
         is_kept = self._kept.keep_from(asker, node, waiters, parameters, now_s)
@@ -154,7 +154,7 @@ class Waits:
         since_s = self.for_node.since_s(ticket.uid)
         return Waiter(ticket.uid, group.requirements, group.excluded, position, since_s)
 
-    def over_quota(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
+    def quota_rejections(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
         """Yield the UID and error message of each waiting Sandbox that a quota has rejected since `since_s`."""
         return self.for_quota.messages(namespace, since_s)
 
@@ -180,7 +180,7 @@ class Waits:
         self.for_node.add(work.ticket, self.group_of(requirements, excluded), is_held_back=is_held_back)
         # No other node fits, so those on which kube-scheduler failed to bind the Pod are tried again.
         exclusions = work.notes.excluded
-        has_set_expiry = exclusions.limit_unbindable()
+        has_set_expiry = exclusions.schedule_unbindable_retry()
         if has_set_expiry:
             return exclusions.retry_unbindable_at_s - work.now_s
         return inf

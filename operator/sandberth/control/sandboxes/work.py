@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from datetime import datetime
 
-from sandberth.control.cache.stores import CachedSandbox
+from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.queue.unschedulable import Ticket
 from sandberth.control.sandboxes.notes import SandboxNotes
 from sandberth.control.sandboxes.stages import attempt_number
@@ -64,7 +64,7 @@ class Work:
             return RunAs.NON_ROOT
         return RunAs(self.sandbox.spec.run_as or default)
 
-    def network_notes(self, pod: PodFacts) -> list[str]:
+    def network_remarks(self, pod: PodFacts) -> list[str]:
         """Return a remark for the condition Placed if a Pod's network is closed, and not as its Sandbox asked."""
         if pod.network in {Network.OPEN, self.sandbox.spec.network}:
             return []
@@ -96,7 +96,7 @@ class Work:
         if self.notes.claim.missed_attempt == self.number_of(pod):
             remarks.append(self.notes.claim.miss_message)
         remarks += [f"warning: {text}" for text in self.notes.attempts.warnings]
-        remarks += self.network_notes(pod)
+        remarks += self.network_remarks(pod)
         template = self.sandbox.spec.pod_template
         if template is not None and template.spec.get("restartPolicy") is None:
             remarks.append("restartPolicy is Never, because the template sets none")

@@ -51,7 +51,7 @@ async def dry_run(
     is_non_root = False if tries_root_first else None
     while (pod := build(run_as)) is not None:
         try:
-            stored = await state.api.try_pod(pod)
+            stored = await state.api.dry_run_pod(pod)
         except ApiError as error:
             if outcome_of(error) is Outcome.UNKNOWN:
                 raise

@@ -88,7 +88,7 @@ class Attempts:
     # How many Pod create requests the whole operator had in flight when this Pod was created.
     concurrent_creates: int = 0
 
-    def count(self, number: int) -> None:
+    def note_pod_made(self, number: int) -> None:
         """Note that the attempt with this number has made a Pod."""
         self.last_number = max(self.last_number, number)
 

@@ -30,8 +30,8 @@ _OWN_RULES = frozenset(
 )
 
 
-def may_meet_full_nodes(state: State, requirements: Requirements) -> bool:
-    """Return whether an unbound Pod needs the anti-affinity term that `for_autoscalers` adds.
+def needs_full_node_term(state: State, requirements: Requirements) -> bool:
+    """Return whether an unbound Pod needs the anti-affinity term that `with_full_node_term` adds.
 
     Other Pods go without it, because a descheduler may later evict a Pod for violating it.
     """
@@ -40,7 +40,7 @@ def may_meet_full_nodes(state: State, requirements: Requirements) -> bool:
     return own_rules_may_apply(state.fleet.nodes.values(), requirements, state.flags.parameters)
 
 
-def for_autoscalers(state: State, pod: dict[str, Any]) -> dict[str, Any]:
+def with_full_node_term(state: State, pod: dict[str, Any]) -> dict[str, Any]:
     """Return an unbound Pod that avoids the nodes which `nodes/fullnodes.py` marks."""
     namespace = pod["metadata"]["namespace"]
     return avoiding_full_nodes(pod, in_all_namespaces=state.admission.allows_wide_affinity(namespace))
@@ -60,7 +60,7 @@ async def learn_from_quota(state: State, pod: dict[str, Any]) -> None:
 
 async def _is_accepted(state: State, pod: dict[str, Any]) -> bool:
     try:
-        await state.api.try_pod(pod)
+        await state.api.dry_run_pod(pod)
     except SandberthError:
         return False
     return True

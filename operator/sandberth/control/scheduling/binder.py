@@ -96,7 +96,7 @@ class Binder:
             return None
         if pod.unbound is not None and rejection is not None:
             self._release(attempts, request)
-            state.unbound.doubt_permission()
+            state.unbound.invalidate_permission()
             raise Rejected(rejection)
         if pod.bound:
             self._start_timing(attempts, request, pod)
@@ -166,14 +166,14 @@ class Binder:
         ledger = self._state.ledger
         attempts.open_request = None
         attempts.concurrent_creates = self._state.api.creates.in_flight
-        attempts.count(request.number)
+        attempts.note_pod_made(request.number)
         if pod.terminal:
             ledger.release(request.attempt_id)
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
         elif not pod.node_name:  # Release the reservation, because the Pod may yet go to any node.
             ledger.release(request.attempt_id)
         else:
-            ledger.pods_passed(pods.resource_version)
+            ledger.pod_cache_reached(pods.resource_version)
             ledger.create_answered(allocation_of(pod), pod.resource_version)
         if ledger.attempt(request.attempt_id) is None:
             # The reservation is gone, and no watch event may follow, so tell waiting Sandboxes about the freed

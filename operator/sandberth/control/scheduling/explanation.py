@@ -9,7 +9,7 @@ from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.score import ScoredNode
 from sandberth.core.quantity import format_cpu
-from sandberth.kube.resources.sandbox import MAX_CANDIDATES, Candidate, Decision, DecisionFlags
+from sandberth.kube.resources.sandbox import MAX_RECORDED_CANDIDATES, Candidate, Decision, DecisionFlags
 
 
 def decision_record(choice: NodeChoice, attempt: int, parameters: Parameters, now: datetime) -> Decision:
@@ -28,7 +28,7 @@ def decision_record(choice: NodeChoice, attempt: int, parameters: Parameters, no
             k=k, overcommit_percent=overcommit, alpha=parameters.alpha_percent, sampler=parameters.sampler.value
         ),
         sampled=choice.compared,
-        candidates=tuple(_candidate_record(candidate) for candidate in choice.candidates[:MAX_CANDIDATES]),
+        candidates=tuple(_candidate_record(candidate) for candidate in choice.candidates[:MAX_RECORDED_CANDIDATES]),
         rejected={str(why): count for why, count in sorted(choice.rejected.items())},
         decided_at=now,
     )

@@ -72,7 +72,7 @@ def _scopes_of(pod: PodFacts) -> dict[str, str]:
         scopes["BestEffort"] = ""
     if pod.warm is not None and pod.warm.priority_class:
         scopes["PriorityClass"] = pod.warm.priority_class
-    if pod.repelled_keys:
+    if pod.anti_affinity_keys:
         scopes["CrossNamespacePodAffinity"] = ""
     return scopes
 

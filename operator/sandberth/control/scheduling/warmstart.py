@@ -191,9 +191,9 @@ def _has_pod(state: State, cached: CachedPool, shape: Shape) -> bool:
 
 
 def _unsupported(state: State, sandbox: Sandbox, cached: CachedPool) -> str | None:
-    if state.warm.repelled_keys and scheduler_features(sandbox.spec):
+    if state.warm.anti_affinity_keys and scheduler_features(sandbox.spec):
         for key in pod_metadata(sandbox)["labels"]:
-            if key in state.warm.repelled_keys and cached.pool.spec.is_free(key):
+            if key in state.warm.anti_affinity_keys and cached.pool.spec.is_free(key):
                 return f"the podAntiAffinity of a Pod depends on the label {key}, which a warm Pod lacks"
     if cached.pool.spec.on_claim:
         try:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from sandberth.control.scheduling.explanation import decision_record, placed_message
-from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
+from sandberth.control.telemetry.decisions import MAX_ENTRIES, DecisionLog
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.parameters import Parameters
@@ -35,10 +35,10 @@ class Scored(NamedTuple):
         return record, placed_message(self.decision, self.parameters, self.requirements, ())
 
 
-class History:
+class DecisionHistory:
     def __init__(self) -> None:
         self._by_uid: OrderedDict[str, Scored] = OrderedDict()
-        self._unpublished: deque[Scored] = deque(maxlen=LENGTH)
+        self._unpublished: deque[Scored] = deque(maxlen=MAX_ENTRIES)
 
     def add(self, uid: str, scored: Scored) -> None:
         self._by_uid[uid] = scored

@@ -9,7 +9,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollector, generate_latest
 
 from sandberth.control.api import Api
-from sandberth.control.cache.access import BLIND_SECONDS
+from sandberth.control.cache.access import MAX_READ_FAILURE_SECONDS
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.flags import FlagSource
@@ -136,7 +136,7 @@ class Extender:
 
     def _readiness_problem(self) -> str | None:
         for informer in self._informers:
-            if not informer.is_synced or informer.seconds_blind() > BLIND_SECONDS:
+            if not informer.is_synced or informer.seconds_blind() > MAX_READ_FAILURE_SECONDS:
                 return informer.obstacle or f"the first list of {informer.path} is not complete"
         return None
 

@@ -8,7 +8,7 @@ import msgspec
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.scores.affinity import most_preferred
-from sandberth.control.scores.history import History, Scored
+from sandberth.control.scores.history import DecisionHistory, Scored
 from sandberth.control.scores.inprogress import InProgress
 from sandberth.control.scores.protocol import MAX_SCORE, InvalidRequestError, Request, encode_scores
 from sandberth.control.settings import ScoreSettings
@@ -45,7 +45,7 @@ class Scorer:
         self._state = state
         self._settings = settings
         self.in_progress = InProgress(state)
-        self.history = History()
+        self.history = DecisionHistory()
         self.handle_flags_change()
 
     def handle_flags_change(self) -> None:

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from sandberth.kube.resources.sandbox import Decision
 
-LENGTH = 40
+MAX_ENTRIES = 40
 
 
 class Entry(NamedTuple):
@@ -21,7 +21,7 @@ class Entry(NamedTuple):
 class DecisionLog:
     """The latest placement decisions. Adding one is cheap, because the Sandbox's status needs the same object."""
 
-    def __init__(self, length: int = LENGTH) -> None:
+    def __init__(self, length: int = MAX_ENTRIES) -> None:
         self._entries: deque[Entry] = deque(maxlen=length)
         self._number = 0
 

@@ -35,7 +35,7 @@ Key = tuple[str, str, str]
 
 
 @dataclass(frozen=True, slots=True)
-class About:
+class InvolvedObject:
     """The object of an Event. `namespace` is the Event's: "default" for a cluster-scoped object."""
 
     api_version: str
@@ -54,7 +54,7 @@ class About:
 
 @dataclass(slots=True)
 class _Event:
-    about: About
+    about: InvolvedObject
     reason: str
     message: str
     name: str
@@ -115,7 +115,7 @@ class Events:
     # One rate limit for each Event reason. There are only a few reasons.
     _buckets: dict[str, _TokenBucket] = field(default_factory=dict)
 
-    def allows(self, about: About, reason: str, now_s: float) -> bool:
+    def allows(self, about: InvolvedObject, reason: str, now_s: float) -> bool:
         """Return whether the rate limit allows this Event, for callers that can try again later."""
         key = _key(about, reason)
         if key in self._sent or key in self._pending:
@@ -127,7 +127,7 @@ class Events:
         self,
         metrics: Metrics,
         now_s: float,
-        about: About,
+        about: InvolvedObject,
         reason: str,
         message: str,
         *,
@@ -217,12 +217,12 @@ class Events:
                 event.count = own_count + stored.get("count", 0)
 
 
-def _key(about: About, reason: str, case: str = "") -> Key:
+def _key(about: InvolvedObject, reason: str, case: str = "") -> Key:
     object_id = about.uid or about.name
     return object_id, reason, case
 
 
-def _event_name(about: About, key: Key) -> str:
+def _event_name(about: InvolvedObject, key: Key) -> str:
     """Return a name that is the same on every replica, so that a new leader finds its predecessor's Event."""
     identity = "\n".join((about.namespace, *key))
     digest = sha256(identity.encode()).hexdigest()[:16]

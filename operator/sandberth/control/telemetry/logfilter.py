@@ -1,13 +1,13 @@
 """Limits repeated log lines to a few per template in ten seconds, and counts the rest.
 
-A template is a message without its arguments. Lines with `extra=EVERY_ONE`, such as decisions, always pass.
+A template is a message without its arguments. Lines with `extra=NEVER_SUPPRESS`, such as decisions, always pass.
 """
 
 import logging
 import time
 from collections.abc import Callable
 
-EVERY_ONE = {"every_one": True}
+NEVER_SUPPRESS = {"never_suppress": True}
 _WINDOW_SECONDS = 10.0
 _MAX_LINES_PER_WINDOW = 20
 # Track at most this many log message templates, because a preformatted message is a new template each time.
@@ -27,7 +27,7 @@ class RepeatFilter(logging.Filter):
         self._windows: dict[tuple[str, str], tuple[float, int]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if getattr(record, "every_one", False):
+        if getattr(record, "never_suppress", False):
             return True
         key = (record.name, str(record.msg))
         now_s = self._clock()
@@ -35,7 +35,7 @@ class RepeatFilter(logging.Filter):
         if now_s - start_s >= _WINDOW_SECONDS:
             dropped = lines - _MAX_LINES_PER_WINDOW
             if dropped > 0:
-                record.msg = f"{record.getMessage()} ({dropped} more like this were left out before)"
+                record.msg = f"{record.getMessage()} ({dropped} similar lines were dropped)"
                 record.args = ()
             start_s = now_s
             lines = 0

@@ -13,7 +13,7 @@ An allocation changes its state only on evidence from the API server, never beca
     OBSERVED_EARLY   create_answered, release               OBSERVED
     OBSERVED_EARLY   pod_ended                              RESERVED, as the unanswered create may make another Pod
     ASSUMED          pod_observed                           OBSERVED
-    ASSUMED          pod_ended, pods_passed beyond the Pod  (freed)
+    ASSUMED          pod_ended, pod_cache_reached beyond the Pod  (freed)
     OBSERVED         pod_ended                              (freed)
 
 If a create returns another live Pod than the attempt had, the earlier Pod is freed and the new one is ASSUMED.
@@ -238,7 +238,7 @@ class Ledger:
         if claimed.counts_optimistically:
             account.optimistic_add(claimed.nominal)
 
-    def pods_passed(self, resource_version: int) -> None:
+    def pod_cache_reached(self, resource_version: int) -> None:
         """Record that the Pod cache has reached `resource_version`.
 
         A Pod that was created up to that version but never appeared in the cache is gone, so its allocation is freed.

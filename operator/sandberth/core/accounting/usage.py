@@ -23,7 +23,7 @@ from sandberth.core.accounting.account import Account, Allocation, Measurement, 
 from sandberth.core.accounting.shares import NodeSums, Shares
 from sandberth.core.nodes.report import Report
 
-YOUNG_SECONDS = 60.0
+SETTLED_AFTER_SECONDS = 60.0
 MEASUREMENT_TTL_SECONDS = 600.0
 _SMOOTHING_FACTOR = 0.05  # The weight of the newest report in the moving average of the CPU share.
 _MAX_PLAUSIBLE_OVERCOMMIT = 100  # Nothing is learned from a report that allocates over 100 times the node's CPU.
@@ -136,7 +136,7 @@ def _advance_settling(allocation: Allocation, report: Report, now_s: float) -> b
     if allocation.starting or allocation.warm or not _is_listed(allocation, report):
         return allocation.settled
     allocation.running_since_s = min(allocation.running_since_s, now_s)
-    return now_s - allocation.running_since_s >= YOUNG_SECONDS
+    return now_s - allocation.running_since_s >= SETTLED_AFTER_SECONDS
 
 
 def _memory_by_sandbox(account: Account, report: Report, total: int) -> Mapping[str, int]:

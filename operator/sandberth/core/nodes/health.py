@@ -21,7 +21,7 @@ _NAMESPACE_THRESHOLD = 2  # It is closed to all once the starts of this many nam
 FIRST_PAUSE_SECONDS = 10.0
 MAX_PAUSE_SECONDS = 60.0
 FAILURE_TTL_SECONDS = 900.0
-HICCUP_SECONDS = 30.0  # A healthy node may be without addresses for this long.
+NO_ADDRESS_GRACE_SECONDS = 30.0  # A healthy node may be without addresses for this long.
 _MAX_WORKLOADS = 4096
 _MAX_CAUSE_LENGTH = 500
 
@@ -156,7 +156,7 @@ class StartHistory:
     def count_missing_address(self, health: Health, start: Start, cause: str, now_s: float, *, times: int) -> bool:
         """Count a Pod that got no address as a failure, unless that may be a hiccup. Return whether it counted."""
         health.no_address_since_s = min(health.no_address_since_s, now_s)
-        is_hiccup = times <= 1 and now_s - health.no_address_since_s < HICCUP_SECONDS
+        is_hiccup = times <= 1 and now_s - health.no_address_since_s < NO_ADDRESS_GRACE_SECONDS
         if is_hiccup:
             return False
         self.count_failure(health, start, cause, now_s)

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.images import Presence
 from sandberth.core.placement.candidates import Candidates
-from sandberth.core.placement.choice import MAX_CANDIDATES, ImageChoice, NodeChoice
+from sandberth.core.placement.choice import MAX_RECORDED_CANDIDATES, ImageChoice, NodeChoice
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.locality import prefer_image
 from sandberth.core.placement.request import Request
@@ -162,7 +162,7 @@ def _build_choice(
     best = scored[0]
     return NodeChoice(
         chosen=best,
-        candidates=tuple(scored[:MAX_CANDIDATES]),
+        candidates=tuple(scored[:MAX_RECORDED_CANDIDATES]),
         compared=len(scored),
         rejected=candidates.rejected(),
         fallback=best.node.account.report_expired(request.now_s),

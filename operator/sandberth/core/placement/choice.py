@@ -8,7 +8,7 @@ from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.images import Presence
 from sandberth.core.placement.score import ScoredNode
 
-MAX_CANDIDATES = 10
+MAX_RECORDED_CANDIDATES = 10
 
 
 class ImageChoice(NamedTuple):

@@ -20,9 +20,9 @@ class Requirements:
     """Describes what one Sandbox needs of a node.
 
     With `divides_cpu`, its CPU request is its nominal size divided by the node's overcommit ratio. So a node
-    overcommitted to 400 % really fits four times its CPU. The request is at least `least_cpu`, which a LimitRange may
-    demand. A RuntimeClass's `overhead_cpu` is added to it undivided. Without `divides_cpu`, `requests` are used
-    unchanged.
+    overcommitted to 400 % really fits four times its CPU. The request is at least `min_cpu_millicores`, which a
+    LimitRange may demand. A RuntimeClass's `overhead_cpu` is added to it undivided. Without `divides_cpu`, `requests`
+    are used unchanged.
     """
 
     nominal: Resources
@@ -32,7 +32,7 @@ class Requirements:
     preferred_node: str | None = None
     warm: bool = False
     priority_class: str = ""
-    least_cpu: int = 0
+    min_cpu_millicores: int = 0
     overhead_cpu: int = 0
     # Equality and hash ignore these fields, so that Sandboxes which differ only in them share one waiting queue.
     images: tuple[str, ...] = field(default=(), compare=False)
@@ -46,7 +46,7 @@ class Requirements:
         if not self.divides_cpu:
             return self.requests.cpu_millicores
         divided = divided_cpu(self.nominal.cpu_millicores, overcommit_percent)
-        return max(self.least_cpu, divided) + self.overhead_cpu
+        return max(self.min_cpu_millicores, divided) + self.overhead_cpu
 
     def requests_at(self, overcommit_percent: int) -> Requests:
         if not self.divides_cpu:

@@ -75,7 +75,7 @@ class Fleet:
             if (node := self._by_name.get(name)) is not None:
                 yield node
 
-    def unlisted(self, requests: Requests) -> list[str]:
+    def unlisted_resources(self, requests: Requests) -> list[str]:
         """Return the extended resources of a request that no node lists. A DRA driver or a new node may have them."""
         wanted = [name for name, amount in requests.extended if amount and "/" in name]
         return [name for name in wanted if not self._any_node_lists(name)]

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from sandberth.client import AsyncClient, AsyncSandbox, SandboxFields, SandboxNotFound
-from sandberth.client.fields import a_name, idle_fields
+from sandberth.client.fields import generate_name, idle_fields
 from sandberth.frameworks.inspect_ai.building import Builder
 from sandberth.frameworks.inspect_ai.fallbacks import Fallback, Planner, fallbacks_for, plan_with
 from sandberth.frameworks.inspect_ai.plan import Build, Image, Plan
@@ -103,7 +103,7 @@ class Samples:
         while True:
             plan = plan_with(fallbacks, planner, self._images)
             unknown = {each.image: each for each in plan.services if each.image and each.image not in self._images}
-            name = a_name("inspect")
+            name = generate_name("inspect")
             self._names.add(name)
             creation = asyncio.create_task(self.client.create(name=name, **self._fields(plan, labels, annotations)))
             try:

@@ -140,7 +140,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         nominal=nominal,
         images=_images(spec),
         priority=spec.priority or 0,
-        repelled_keys=_repelled_keys(spec),
+        anti_affinity_keys=_anti_affinity_keys(spec),
         marks_full_node=names.NODE_FULL_LABEL in labels,
         full_node_term=full_node_term(spec.affinity, metadata.namespace) if spec.affinity else None,
         by_extender=spec.scheduler_name == names.SCHEDULER_NAME,
@@ -294,7 +294,7 @@ def _unschedulable(scheduled: Condition | None) -> str | None:
     return scheduled.message or scheduled.reason or "no cause is given"
 
 
-def _repelled_keys(spec: PodSpec) -> frozenset[str]:
+def _anti_affinity_keys(spec: PodSpec) -> frozenset[str]:
     if not spec.affinity:
         return _NO_KEYS
     terms = anti_affinity_terms(spec.affinity, namespace="", labels={})

@@ -18,9 +18,9 @@ TERMINAL_PHASES: Final = frozenset({"Succeeded", "Failed"})
 ORDINARY_WAITS: Final = frozenset({"ContainerCreating", "PodInitializing", ""})
 # A container has one of these exit reasons if containerd found it dead after a node restart, or the kubelet did not
 # find it. Its exit code is then a placeholder.
-UNSEEN_EXITS: Final = frozenset({names.MADE_UP_EXIT, "Unknown"})
-REJECTED: Final = "Pod was rejected: "  # How a kubelet begins the message of a Pod that it does not admit.
-NO_PLATFORM: Final = re.compile(
+UNSEEN_EXITS: Final = frozenset({names.STATUS_UNKNOWN_REASON, "Unknown"})
+REJECTION_PREFIX: Final = "Pod was rejected: "  # How a kubelet begins the message of a Pod that it does not admit.
+PLATFORM_MISMATCH: Final = re.compile(
     "no match for platform|no matching manifest|no image found in (manifest list|image index)"
 )
 
@@ -118,7 +118,9 @@ class PodFacts(msgspec.Struct, frozen=True):
     # happens if the operator chose one node and kube-scheduler nominated another.
     nominated_node: str = ""
     is_preempting: bool = False  # kube-scheduler is evicting other Pods for it.
-    repelled_keys: frozenset[str] = frozenset()  # The label keys by which the Pod's anti-affinity selects other Pods.
+    anti_affinity_keys: frozenset[str] = (
+        frozenset()
+    )  # The label keys by which the Pod's anti-affinity selects other Pods.
     is_ownerless_warm: bool = False  # Whether this is a warm Pod that no pool owns, as after a restore from backup.
     network: Network = Network.OPEN
     # Why the node could not start a container. `control/nodes/stuckpods.py` adds the causes that only Events show.

@@ -5,10 +5,10 @@ from typing import Final
 
 from sandberth.kube import names
 from sandberth.kube.resources.podmodel import ContainerStatus, PodSpec, PodStatus, Terminated, Waiting
-from sandberth.kube.resources.pods import ORDINARY_WAITS, REJECTED
+from sandberth.kube.resources.pods import ORDINARY_WAITS, REJECTION_PREFIX
 
 # The reason and message for a Pod whose status `hides_rejection`.
-HIDDEN_REJECTION: Final = ("Rejected", f"{REJECTED}its kubelet restarted, and did not admit it again")
+HIDDEN_REJECTION: Final = ("Rejected", f"{REJECTION_PREFIX}its kubelet restarted, and did not admit it again")
 # A container waits for one of these reasons after a failure that another node may not have.
 _FAILED_WAITS: Final = frozenset(
     {
@@ -67,7 +67,7 @@ def shows_run(container: ContainerStatus) -> bool:
     ended = _last_exit(container)
     if ended is None:
         return False
-    if ended.reason == names.MADE_UP_EXIT:
+    if ended.reason == names.STATUS_UNKNOWN_REASON:
         # The kubelet also reports such an exit for a container that never existed, so look for other evidence.
         has_earlier_exit = container.last_state is not None and container.last_state.terminated is not None
         return bool(ended.container_id or ended.started_at) or has_earlier_exit

@@ -25,7 +25,7 @@ from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.objects import ANY_TYPE, AnyQuantity, ApiModel, ApiObject, Condition, Timestamp, bounded
 
-MAX_CANDIDATES = 10
+MAX_RECORDED_CANDIDATES = 10
 _YEAR_SECONDS = 31_536_000
 _MEBIBYTE = 2**20
 _PEBIBYTE = 2**50
@@ -287,7 +287,7 @@ class Decision(ApiModel):
     view: Literal["metrics", "in-progress", "optimistic", "reconciled"] | None = None
     flags: DecisionFlags | None = None
     sampled: int = Field(0, ge=0)
-    candidates: tuple[Candidate, ...] = Field((), max_length=MAX_CANDIDATES)
+    candidates: tuple[Candidate, ...] = Field((), max_length=MAX_RECORDED_CANDIDATES)
     rejected: dict[str, int] = Field(default_factory=dict)
     decided_at: Timestamp | None = None
     pool: str | None = None  # The SandboxPool that the warm Pod came from, if one was used.

@@ -31,7 +31,7 @@ def test_operator_reports_which_resource_it_may_not_read_once_access_has_been_de
     access: Access, clock: Clock, error: ApiError
 ) -> None:
     access.record_failure("nodes", error)
-    assert access.is_refused
+    assert access.is_rejected
     assert access.problem() is None
 
     clock.now_s = 15.0
@@ -55,14 +55,14 @@ def test_operator_stops_reporting_denied_api_access_after_a_successful_response(
     access.record_success("nodes")
 
     assert access.problem() is None
-    assert not access.is_refused
+    assert not access.is_rejected
 
 
 def test_connection_error_does_not_change_whether_the_operator_considers_its_api_access_denied(
     access: Access, clock: Clock
 ) -> None:
     access.record_failure("nodes", UNREACHABLE)
-    assert not access.is_refused
+    assert not access.is_rejected
 
     access.record_failure("nodes", FORBIDDEN)
     access.record_failure("nodes", UNREACHABLE)

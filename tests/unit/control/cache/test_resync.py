@@ -160,4 +160,4 @@ async def test_resync_completes_if_listing_sandboxpools_is_forbidden_or_their_cr
 
     await asyncio.wait_for(resync.read_all(), 60)
 
-    assert (state.stores.has_pools, resync.obstacle, resync.access.is_refused) == (False, None, False)
+    assert (state.stores.has_pools, resync.obstacle, resync.access.is_rejected) == (False, None, False)

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from sandberth.control.dashboard import rows as module
-from sandberth.control.dashboard.history import History, Spread, shares_of, spread_of
+from sandberth.control.dashboard.history import ImbalanceHistory, Spread, shares_of, spread_of
 from sandberth.control.dashboard.pagedata import Process, Queues, snapshot
 from sandberth.control.dashboard.rows import Row, Rows
 from sandberth.control.telemetry.decisions import DecisionLog
@@ -45,7 +45,7 @@ def a_snapshot(fleet: Fleet, decisions: DecisionLog | None = None) -> dict[str, 
         queues=Queues(queued=2, waiting=3),
         rows=rows,
         spread=spread_of(shares_of(fleet)),
-        history=History().values(),
+        history=ImbalanceHistory().values(),
         flags=Flags(),
         entries=(decisions or DecisionLog()).newest_first(),
         history_interval_seconds=5.0,
@@ -164,7 +164,7 @@ def test_dashboard_excludes_cordoned_nodes_from_the_imbalance_of_node_load() -> 
 
 
 def test_dashboard_history_keeps_only_the_newest_values() -> None:
-    history = History(length=3)
+    history = ImbalanceHistory(length=3)
 
     for cv in (0.1, None, 0.30001, 0.4):
         history.add(cv)

@@ -11,7 +11,6 @@ import aiohttp
 import pytest
 
 from sandberth.control.dashboard import server as module
-from sandberth.control.dashboard.newest import SnapshotCache
 from sandberth.control.dashboard.server import (
     MAX_WATCHERS,
     DashboardServer,
@@ -19,6 +18,7 @@ from sandberth.control.dashboard.server import (
     is_own_host,
     page_text,
 )
+from sandberth.control.dashboard.snapshotcache import SnapshotCache
 from sandberth.core.errors import SandberthError
 
 Url = Callable[[str], str]

@@ -6,8 +6,9 @@ from typing import Any
 import pytest
 
 from sandberth.control.cache.accounting import report_of
+from sandberth.control.cache.cachedsandbox import cached_sandbox
 from sandberth.control.cache.eventhandlers import EventHandlers
-from sandberth.control.cache.stores import Stores, cached_sandbox
+from sandberth.control.cache.stores import Stores
 from sandberth.kube.resources.nodecapacity import StoredReport
 from tests.unit.fake_api import Harness
 

@@ -25,7 +25,7 @@ class Cluster:
         self.uids = list(state.fleet.nodes)
         self.writer = NodeStatusWriter(state, self, lambda: self.backlog)
 
-    async def write_view(self, node, _):
+    async def write_status(self, node, _):
         if node.facts.uid not in self.outdated:
             return False
         if self.errors:

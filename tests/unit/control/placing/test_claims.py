@@ -36,7 +36,7 @@ class PoolHarness(Harness):
         node = a_node(labels={"kubernetes.io/arch": "amd64"})
         super().__init__(a_fleet(node))
         self.api.patch_pod = self.patch_pod
-        self.api.try_pod = self.try_pod
+        self.api.dry_run_pod = self.dry_run_pod
         self.api.delete_warm_pod = self.delete_warm_pod
         self.patch_error = None
         self.state.stores.sandboxes.subscribe(self.state.warm.apply_sandbox)
@@ -68,7 +68,7 @@ class PoolHarness(Harness):
         stored["metadata"]["resourceVersion"] = self.api.next_version()
         return copy.deepcopy(stored)
 
-    async def try_pod(self, body):
+    async def dry_run_pod(self, body):
         is_warm = body["metadata"]["ownerReferences"][0]["kind"] == "SandboxPool"
         return copy.deepcopy(self.pod(self.warm) if is_warm else body)
 
@@ -137,9 +137,9 @@ async def test_sandbox_keeps_its_chosen_warm_pod_if_writing_that_choice_to_its_s
 async def test_sandbox_takes_no_warm_pod_if_the_sandbox_spec_is_edited_at_the_last_moment(harness):
     async def edit_meanwhile(body):
         harness.edit(image="alpine")
-        return await harness.try_pod(body)
+        return await harness.dry_run_pod(body)
 
-    harness.api.try_pod = edit_meanwhile
+    harness.api.dry_run_pod = edit_meanwhile
     uid = harness.apply(**SPEC)
 
     await harness.step(uid)
@@ -326,7 +326,7 @@ async def test_sandbox_status_reports_that_admission_denies_its_pod_even_if_no_n
     async def deny(_body):
         raise DENIED
 
-    harness.api.try_pod = deny
+    harness.api.dry_run_pod = deny
     uid = harness.apply(resources={"cpu": "1", "memory": "32Gi"})
 
     await harness.step(uid)

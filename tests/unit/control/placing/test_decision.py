@@ -142,7 +142,7 @@ def test_brief_network_obstacle_sets_a_timer_and_writes_no_status():
     ],
 )
 def test_sandbox_that_still_waits_for_the_same_reason_keeps_its_message(reason, inputs, until):
-    wait = action(waiting(reason), waits_for=reason, **inputs)
+    wait = action(waiting(reason), waiting_reason=reason, **inputs)
 
     assert (wait.reason, wait.message, wait.until) == (reason, "as before", until)
 

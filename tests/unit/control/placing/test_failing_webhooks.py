@@ -4,7 +4,7 @@ import asyncio
 
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import PlacedReason
-from tests.unit.control.sandboxes.test_reconciler import placed_reason
+from tests.unit.control.sandboxes.conditions import placed_reason
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
 WEBHOOK_FAILS = ApiError(500, "InternalError", 'Internal error occurred: failed calling webhook "a.example": EOF')
@@ -44,7 +44,7 @@ async def test_sandboxes_do_not_queue_up_behind_a_dry_run_that_hangs():
         asked.set()
         await asyncio.Event().wait()
 
-    harness.api.try_pod = hang
+    harness.api.dry_run_pod = hang
     hanging = asyncio.create_task(harness.step(harness.apply("first")))
     await asked.wait()
 

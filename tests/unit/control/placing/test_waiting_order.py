@@ -64,7 +64,7 @@ class Leader(Harness):
 
     def set_room(self, room):
         self.state.fleet.set_settings("uid-of-node-a", NodeSettings(max_sandboxes=room))
-        self.reconciler.handle_flags_change()
+        self.handlers.notify_flags_change()
 
     async def submit(self, name, namespace="team", cpu=1, priority=None):
         """Create a Sandbox in the same second as all others, and wait for its first status."""
@@ -143,7 +143,7 @@ async def test_namespace_whose_webhook_fails_holds_nobody_up_even_with_a_higher_
         await leader.submit("healthy")
         api.creates.adjust("failing", 10, webhook_failure="failed calling webhook")
         hang = asyncio.Event()
-        api.try_pod = lambda body: answer_after(hang, body)
+        api.dry_run_pod = lambda body: answer_after(hang, body)
 
         leader.set_room(1)
         await until(lambda: api.created)
@@ -220,7 +220,7 @@ async def test_small_sandbox_stays_pending_while_free_capacity_is_reserved_for_a
 
     assert "1 KeptForAnotherSandbox; free room is kept" in harness.status("later")["conditions"][0]["message"]
     # Room on node-a is reserved for the Sandbox "big", so deleting warm Pods there would not help the Sandbox "later".
-    assert [demand.excluded for demand in waits.without_node()] == [set(), {"uid-of-node-a"}]
+    assert [demand.excluded for demand in waits.demands_without_node()] == [set(), {"uid-of-node-a"}]
     harness.remove_pod("b")
     await harness.step(big)
     assert harness.pod("big")["spec"]["nodeName"] == "node-a"

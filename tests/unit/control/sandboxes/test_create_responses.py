@@ -181,7 +181,7 @@ async def test_finished_pod_frees_room_for_pending_sandboxes_even_if_the_respons
 async def test_sandbox_status_mentions_a_slow_pod_create_once_and_not_again_for_each_slow_retry(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sandberth.control.sandboxes.placing.creates._REPORT_SILENCE_AFTER_SECONDS", 0.01)
+    monkeypatch.setattr("sandberth.control.sandboxes.placing.creates._REPORT_UNANSWERED_AFTER_SECONDS", 0.01)
     create = harness.api.create_pod
 
     async def slowly(body: dict[str, Any]) -> dict[str, Any]:

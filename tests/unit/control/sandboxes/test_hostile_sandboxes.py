@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.cache.stores import cached_sandbox
+from sandberth.control.cache.cachedsandbox import cached_sandbox
 from sandberth.kube.api.client import decoded
 from sandberth.kube.podbuilding.building import base_pod_spec
 from sandberth.kube.resources.sandbox import SandboxSpec

@@ -31,7 +31,7 @@ def status_with_pod(pod: PodFacts, status: SandboxStatus | None = None, **change
         "attempt": 1,
         "stamp": Stamp(changes.pop("generation", 1), changes.pop("now", NOW)),
         "node_ready": True,
-        "taken_by": None,
+        "removal_reason": None,
         "placed_message": "",
         "record": None,
     }
@@ -161,7 +161,7 @@ def test_sandbox_gets_a_new_start_time_when_its_pod_is_replaced() -> None:
 
 
 def test_a_pod_that_is_being_deleted_makes_its_sandbox_terminating() -> None:
-    status = status_with_pod(a_running_pod(deleting=True), taken_by="EvictionByEvictionAPI")
+    status = status_with_pod(a_running_pod(deleting=True), removal_reason="EvictionByEvictionAPI")
 
     assert status.phase is Phase.TERMINATING
     ready = status.condition(SandboxCondition.READY)
@@ -185,7 +185,7 @@ def test_sandbox_on_a_not_ready_node_keeps_its_phase_and_is_reported_as_unreacha
 
 
 @pytest.mark.parametrize(
-    ("waits_for", "expected"),
+    ("waiting_reason", "expected"),
     [
         ("", ReadyReason.STARTING),
         ("ContainerCreating", ReadyReason.STARTING),
@@ -195,13 +195,13 @@ def test_sandbox_on_a_not_ready_node_keeps_its_phase_and_is_reported_as_unreacha
         ("CreateContainerConfigError", ReadyReason.STARTING),
     ],
 )
-def test_waiting_container_sets_the_reason_of_the_ready_condition(waits_for: str, expected: ReadyReason) -> None:
-    status = status_with_pod(a_pod(waiting_reason=waits_for, waiting_message="the kubelet's message"))
+def test_waiting_container_sets_the_reason_of_the_ready_condition(waiting_reason: str, expected: ReadyReason) -> None:
+    status = status_with_pod(a_pod(waiting_reason=waiting_reason, waiting_message="the kubelet's message"))
 
     ready = status.condition(SandboxCondition.READY)
     assert ready is not None
     assert ready.reason == expected
-    assert ("the kubelet's message" in ready.message) == (waits_for not in {"", "ContainerCreating"})
+    assert ("the kubelet's message" in ready.message) == (waiting_reason not in {"", "ContainerCreating"})
 
 
 def test_placement_score_in_the_sandbox_status_is_dropped_on_a_new_placement_attempt_or_another_node() -> None:

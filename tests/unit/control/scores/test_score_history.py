@@ -4,7 +4,7 @@ import json
 from random import Random
 
 from sandberth.control.scores import history as history_module
-from sandberth.control.scores.history import History, Scored
+from sandberth.control.scores.history import DecisionHistory, Scored
 from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.core.placement.parameters import Parameters
 from tests.builders import NOW_S, a_fleet, a_node, some_requirements
@@ -19,7 +19,7 @@ def a_decision(name="pod", node="node-a"):
 
 
 def test_scheduler_extender_remembers_the_latest_decision_for_a_pod_that_it_scored_twice():
-    history = History()
+    history = DecisionHistory()
     history.add("uid", a_decision(node="node-a"))
     history.add("uid", a_decision(node="node-b"))
 
@@ -30,7 +30,7 @@ def test_scheduler_extender_remembers_the_latest_decision_for_a_pod_that_it_scor
 
 def test_scheduler_extender_forgets_its_oldest_decision_when_its_history_is_full(monkeypatch):
     monkeypatch.setattr(history_module, "_MAX_DECISIONS", 2)
-    history = History()
+    history = DecisionHistory()
     uids = ["first", "second", "third"]
 
     for uid in uids:
@@ -40,7 +40,7 @@ def test_scheduler_extender_forgets_its_oldest_decision_when_its_history_is_full
 
 
 def test_scheduler_extender_publishes_each_decision_to_the_dashboard_once_and_in_order():
-    history = History()
+    history = DecisionHistory()
     log = DecisionLog()
     for name in ("first", "second"):
         history.add(f"uid-{name}", a_decision(name))

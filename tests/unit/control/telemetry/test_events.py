@@ -8,7 +8,7 @@ import pytest
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.nodes.events import report_zombies
 from sandberth.control.sandboxes.events import REPORT_AFTER_SECONDS, report_long_waits
-from sandberth.control.telemetry.events import BURST, MIN_RESEND_SECONDS, REFILL_SECONDS, About, Events
+from sandberth.control.telemetry.events import BURST, MIN_RESEND_SECONDS, REFILL_SECONDS, Events, InvolvedObject
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.placement.fleet import Node
 from sandberth.kube.api.errors import ApiError
@@ -55,7 +55,7 @@ class Recorder:
         self.events = Events()
 
     def record(self, name: str = "box", message: str = "no room", reason: str = "NoEligibleNode", **more: Any) -> None:
-        about = About("sandberth.dev/v1alpha1", "Sandbox", "team", name, f"uid-{name}")
+        about = InvolvedObject("sandberth.dev/v1alpha1", "Sandbox", "team", name, f"uid-{name}")
         self.events.record(self.metrics, self.now_s, about, reason, message, **more)
 
     async def post(self) -> list[str]:

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from sandberth.control.telemetry.logfilter import EVERY_ONE, RepeatFilter
+from sandberth.control.telemetry.logfilter import NEVER_SUPPRESS, RepeatFilter
 
 
 class Clock:
@@ -37,7 +37,7 @@ def test_log_filter_suppresses_a_message_after_twenty_repeats_and_reports_their_
     clock.now_s = 11
     log.info("Sandbox %d: no answer.", 120)
 
-    assert caplog.messages[-1] == "Sandbox 120: no answer. (100 more like this were left out before)"
+    assert caplog.messages[-1] == "Sandbox 120: no answer. (100 similar lines were dropped)"
 
 
 def test_log_filter_suppresses_neither_a_new_message_nor_any_placement_decision(
@@ -45,7 +45,7 @@ def test_log_filter_suppresses_neither_a_new_message_nor_any_placement_decision(
 ) -> None:
     for number in range(50):
         log.info("Sandbox %d: no answer.", number)
-        log.info("Sandbox %d goes to a node.", number, extra=EVERY_ONE)
+        log.info("Sandbox %d goes to a node.", number, extra=NEVER_SUPPRESS)
     log.warning("Something else.")
 
     assert sum("goes to" in text for text in caplog.messages) == 50

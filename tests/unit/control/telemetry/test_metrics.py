@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from sandberth.control.cache.cachedsandbox import NEW, OTHER, CachedSandbox, cached_sandbox, running_seconds
 from sandberth.control.cache.phases import PhaseCounts
-from sandberth.control.cache.stores import NEW, OTHER, CachedSandbox, cached_sandbox, lived_seconds
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
@@ -182,7 +182,7 @@ def a_cached_sandbox(
 
 
 @pytest.mark.parametrize(
-    ("stored", "phase", "waits_for"),
+    ("stored", "phase", "waiting_reason"),
     [
         ({}, NEW, ""),
         ({"phase": "Running", "reason": "Placed"}, "Running", ""),
@@ -193,11 +193,11 @@ def a_cached_sandbox(
     ],
 )
 def test_unexpected_phases_and_reasons_map_to_a_fixed_set_of_metric_labels(
-    stored: dict[str, Any], phase: str, waits_for: str
+    stored: dict[str, Any], phase: str, waiting_reason: str
 ) -> None:
     sandbox = a_cached_sandbox(**stored)
 
-    assert (sandbox.phase, sandbox.waits_for) == (phase, waits_for)
+    assert (sandbox.phase, sandbox.waiting_reason) == (phase, waiting_reason)
 
 
 @pytest.mark.parametrize("conditions", [None, "x", [None], [{"type": "Placed"}], {"type": "Placed"}])
@@ -261,10 +261,10 @@ def test_wait_time_metric_of_a_pending_sandbox_is_reset_only_when_its_reason_for
 def test_sandbox_lifetime_metric_counts_from_the_start_time_in_its_status() -> None:
     sandbox = a_cached_sandbox(phase="Running", startedAt="1970-01-01T00:01:40Z")
 
-    assert lived_seconds(sandbox, 160.0) == 60.0
-    assert lived_seconds(sandbox, 90.0) == 0.0, "another clock may be ahead of ours"
-    assert lived_seconds(a_cached_sandbox(phase="Running"), 160.0) is None
-    assert lived_seconds(a_cached_sandbox(phase="Running", startedAt="soon"), 160.0) is None
+    assert running_seconds(sandbox, 160.0) == 60.0
+    assert running_seconds(sandbox, 90.0) == 0.0, "another clock may be ahead of ours"
+    assert running_seconds(a_cached_sandbox(phase="Running"), 160.0) is None
+    assert running_seconds(a_cached_sandbox(phase="Running", startedAt="soon"), 160.0) is None
 
 
 # --- API request metrics ---

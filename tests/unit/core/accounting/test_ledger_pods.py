@@ -35,7 +35,7 @@ def test_ended_pod_holds_no_capacity_regardless_of_late_and_repeated_events(
 
     def end() -> None:
         ledger.pod_ended("pod-1", X, "node-a")
-        ledger.pods_passed(11)
+        ledger.pod_cache_reached(11)
 
     steps: dict[str, Callable[[], None]] = {
         "answered": lambda: ledger.create_answered(a_pod(), 10),
@@ -175,7 +175,7 @@ def test_late_create_response_adds_no_load_for_an_ended_pod_that_the_ledger_has_
     reserve(ledger)
     ledger.pod_observed(a_pod())
     ledger.pod_ended("pod-1", X, "node-a")
-    ledger.pods_passed(11)
+    ledger.pod_cache_reached(11)
     for sequence in range(1, 4):
         report(ledger, sequence, "foreign.1", "foreign.2")
 
@@ -213,7 +213,7 @@ def test_ledger_keeps_a_replacement_pod_if_the_create_response_for_the_earlier_p
     ledger.pod_observed(a_pod(pod_uid="pod-1"))
     ledger.pod_ended("pod-1", X, "node-a")
     ledger.pod_observed(a_pod(pod_uid="pod-2"))
-    ledger.pods_passed(30)
+    ledger.pod_cache_reached(30)
 
     ledger.create_answered(a_pod(pod_uid="pod-1"), 10)
 
@@ -259,7 +259,7 @@ def test_reservation_is_held_until_the_create_response_even_if_the_watch_shows_t
 ) -> None:
     reserve(ledger)
     ledger.pod_ended("pod-1", X, "node-a")
-    ledger.pods_passed(12)
+    ledger.pod_cache_reached(12)
     assert held(ledger) == SIZE
 
     ledger.create_answered(a_pod(), 10)
@@ -274,10 +274,10 @@ def test_ledger_treats_a_created_pod_as_deleted_if_the_watch_has_caught_up_and_n
     reserve(ledger)
     ledger.create_answered(a_pod(), 10)
 
-    ledger.pods_passed(9)
+    ledger.pod_cache_reached(9)
     assert held(ledger) == SIZE
 
-    ledger.pods_passed(10)
+    ledger.pod_cache_reached(10)
     assert held(ledger) == ZERO
 
 
@@ -288,14 +288,14 @@ def test_pod_seen_by_the_watch_keeps_holding_capacity_without_further_events(
     ledger.create_answered(a_pod(), 10)
     ledger.pod_observed(a_pod())
 
-    ledger.pods_passed(1_000)
+    ledger.pod_cache_reached(1_000)
 
     assert held(ledger) == SIZE
 
 
 def test_resource_version_that_the_ledger_records_for_the_pod_watch_never_decreases(ledger: Ledger) -> None:
-    ledger.pods_passed(20)
-    ledger.pods_passed(5)
+    ledger.pod_cache_reached(20)
+    ledger.pod_cache_reached(5)
     reserve(ledger)
 
     ledger.create_answered(a_pod(), 15)
@@ -310,7 +310,7 @@ def test_pod_keeps_holding_capacity_if_a_stale_duplicate_of_its_create_response_
     ledger.create_answered(a_pod(), 50)
     ledger.create_answered(a_pod(), 10)
 
-    ledger.pods_passed(20)
+    ledger.pod_cache_reached(20)
 
     assert held(ledger) == SIZE
 
@@ -332,7 +332,7 @@ def test_pod_deleted_before_its_create_response_leaves_the_optimistic_load_estim
     ledger.delete_answered(X)
     ledger.create_answered(a_pod(), 10)
     assert held(ledger) == SIZE
-    ledger.pods_passed(11)
+    ledger.pod_cache_reached(11)
 
     assert optimistic(ledger) == SIZE
     assert held(ledger) == ZERO
@@ -466,7 +466,7 @@ def test_sandbox_in_a_node_report_counts_as_load_even_if_a_pod_with_the_same_id_
     if outcome == "refused":
         ledger.release(X)
     else:
-        ledger.pods_passed(20)
+        ledger.pod_cache_reached(20)
         ledger.create_answered(a_pod(pod_uid="of another", node_name="node-b"), 10)
     report(ledger, 2, X)
 

@@ -264,7 +264,7 @@ def test_pod_is_subtracted_from_the_optimistic_load_estimate_regardless_of_how_i
         case "ended":
             ledger.pod_ended("pod-1", X, "node-a")
         case "passed":
-            ledger.pods_passed(10)
+            ledger.pod_cache_reached(10)
         case _:
             ledger.delete_answered(X)
 

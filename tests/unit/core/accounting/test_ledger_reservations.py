@@ -82,7 +82,7 @@ def test_capacity_stays_held_from_the_reservation_through_a_successful_pod_creat
     reserve(ledger)
     report(ledger, 1)
     report(ledger, 2)
-    ledger.pods_passed(1_000)
+    ledger.pod_cache_reached(1_000)
     assert held(ledger) == SIZE
 
     ledger.create_answered(a_pod(), 1_001)

@@ -15,7 +15,7 @@ EVENTS = {
     "delete_answered": lambda ledger: ledger.delete_answered(X),
     "pod_observed": lambda ledger: ledger.pod_observed(a_pod()),
     "pod_ended": lambda ledger: ledger.pod_ended("pod-1", X, "node-a"),
-    "pods_passed": lambda ledger: ledger.pods_passed(10),
+    "pod_cache_reached": lambda ledger: ledger.pod_cache_reached(10),
 }
 
 
@@ -27,14 +27,14 @@ EVENTS = {
         ("pod_observed", AllocationState.OBSERVED),
         ("reserve release", None),
         ("reserve create_answered", AllocationState.ASSUMED),
-        ("reserve pods_passed create_answered", None),
+        ("reserve pod_cache_reached create_answered", None),
         ("reserve pod_observed", AllocationState.OBSERVED_EARLY),
         ("reserve pod_observed create_answered", AllocationState.OBSERVED),
         ("reserve pod_observed release", AllocationState.OBSERVED),
         ("reserve pod_observed pod_ended", AllocationState.RESERVED),
         ("reserve create_answered pod_observed", AllocationState.OBSERVED),
         ("reserve create_answered pod_ended", None),
-        ("reserve create_answered pods_passed", None),
+        ("reserve create_answered pod_cache_reached", None),
         ("pod_observed pod_ended", None),
         ("pod_observed other_pod_created", AllocationState.ASSUMED),
         ("pod_observed delete_answered", AllocationState.OBSERVED),

@@ -12,9 +12,9 @@ from random import Random
 from typing import Any
 
 from sandberth.control.api import Api
+from sandberth.control.cache.cachedsandbox import CachedSandbox, decode_sandbox
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
-from sandberth.control.cache.stores import CachedSandbox, decode_sandbox
 from sandberth.control.scheduling.requirements import Validator, Verdict
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
@@ -106,7 +106,7 @@ class ClusterSnapshot:
     async def take(self) -> None:
         """Read all objects that placement depends on. Raises ApiError, Unreachable or BrokenStream."""
         await asyncio.gather(self._sandboxes.read(), self._pods.read(), self.refresh())
-        self.state.warm.end_former_attempts()
+        self.state.warm.end_warm_attempts_of_claimed_pods()
         self.state.ledger.rebuild_optimistic_sums()
 
     async def refresh(self) -> None:

@@ -69,7 +69,7 @@ async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> E
         _, rejected = rank_all(snapshot.state.request(requirements))
         stops = obstacles(rejected, requirements, parameters)
     notes = [*_notes(snapshot, sandbox), *await _namespace_notes(snapshot, sandbox.namespace)]
-    if unlisted := snapshot.fleet.unlisted(requirements.requests):
+    if unlisted := snapshot.fleet.unlisted_resources(requirements.requests):
         notes.append(
             f"No node lists {', '.join(unlisted)}: these go to kube-scheduler, for a DRA driver or an autoscaler."
         )

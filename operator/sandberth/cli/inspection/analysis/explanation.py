@@ -10,7 +10,7 @@ from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.unboundpod import UnboundPod, explain_unbound
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims, why_no_pool
-from sandberth.control.cache.stores import cached_sandbox
+from sandberth.control.cache.cachedsandbox import cached_sandbox
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.bestofk import choose, rank_all
 from sandberth.core.placement.choice import ImageChoice

@@ -11,8 +11,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 
 from sandberth.client import AsyncProcess, SandberthError
-from sandberth.client.background import in_thread
 from sandberth.client.tasks import cancel
+from sandberth.client.threads import in_thread
 
 STDIN = 0
 STDOUT = 1

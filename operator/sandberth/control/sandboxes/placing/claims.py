@@ -27,7 +27,7 @@ from sandberth.control.scheduling.neighbours import repelling_nodes
 from sandberth.control.scheduling.quota import quota_victims
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.warmstart import Hit, Miss, find_warm_pod, has_ready_pod
-from sandberth.control.telemetry.logfilter import EVERY_ONE
+from sandberth.control.telemetry.logfilter import NEVER_SUPPRESS
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.names import MissReason
@@ -157,20 +157,20 @@ class Claims:
         record = decision_record(hit.choice, number, parameters, work.now)
         record = record.model_copy(update={"pool": pool, "pod_uid": hit.pod.uid})
         why_this_node = placed_message(hit.choice, parameters, requirements, ignored=())
-        message = "; ".join([f"warm start from pool {pool}", why_this_node, *work.network_notes(hit.pod)])
+        message = "; ".join([f"warm start from pool {pool}", why_this_node, *work.network_remarks(hit.pod)])
         status = statuses.pod_status(
             work.status,
             hit.pod,
             attempt=number,
             stamp=work.stamp,
             node_ready=True,
-            taken_by=None,
+            removal_reason=None,
             placed_message=message,
             record=record,
         )
         await self._writer.write(work, status.model_copy(update={"started_at": work.now}))
         text = "Sandbox %s/%s: attempt %d claims Pod %s."
-        LOG.info(text, sandbox.namespace, sandbox.name, number, hit.pod.name, extra=EVERY_ONE)
+        LOG.info(text, sandbox.namespace, sandbox.name, number, hit.pod.name, extra=NEVER_SUPPRESS)
         state.metrics.count_decision(parameters.mode, hit.choice)
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
         if not work.notes.pod.start_is_counted:
@@ -189,11 +189,11 @@ class Claims:
         """Hand the Sandbox the warm Pod that its status names. Return None if that Pod is gone or unusable."""
         work.notes.claim.forget_hit()
         work.notes.placing.forget_requirements()
-        if work.notes.deleted_pod_uid == work.seen.claimed_pod and work.notes.claim.rejection:
+        if work.notes.deleted_pod_uid == work.seen.claimed_pod_uid and work.notes.claim.rejection:
             # The warm Pod could not be handed over and was deleted, but recording that in the Sandbox's status failed.
             # Repeat the status write.
             return await self._give_up(work, work.notes.claim.rejection)
-        pod = self._state.stores.pods.get(work.seen.claimed_pod) or await self._reader.read_claimed_pod(work)
+        pod = self._state.stores.pods.get(work.seen.claimed_pod_uid) or await self._reader.read_claimed_pod(work)
         if pod is None or pod.controller_uid is None or pod.namespace != work.sandbox.namespace:
             # The lost warm Pod may already have run the Sandbox's command, so `spec.recovery` decides whether the
             # Sandbox gets another Pod.

@@ -22,7 +22,7 @@ from sandberth.kube.names import PlacedReason
 from sandberth.kube.resources.pods import PodFacts
 
 # A Pod create that is unanswered for this long is reported in the Sandbox's status. Normal creates are faster.
-_REPORT_SILENCE_AFTER_SECONDS = 1.5
+_REPORT_UNANSWERED_AFTER_SECONDS = 1.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +67,8 @@ class Creates:
         if needs_non_root(work.sandbox, work.run_as(self._state.settings.run_as), error):
             notes.root_is_forbidden = True
             return True
-        if is_avoidable(error.message) and not notes.has_adapted:
-            notes.has_adapted = True
+        if is_avoidable(error.message) and not notes.has_rebuilt_pod:
+            notes.has_rebuilt_pod = True
             return True
         return False
 
@@ -79,7 +79,7 @@ class Creates:
             attempts.open_request.began_s = work.now_s
         sending = asyncio.ensure_future(self._binder.send(work.uid, attempts))
         try:
-            done, _ = await asyncio.wait({sending}, timeout=_REPORT_SILENCE_AFTER_SECONDS)
+            done, _ = await asyncio.wait({sending}, timeout=_REPORT_UNANSWERED_AFTER_SECONDS)
             # The report must not overwrite the reason why an earlier create was rejected.
             if not done and not work.notes.backoff.rejections:
                 # A failed report must not end the wait for the response.

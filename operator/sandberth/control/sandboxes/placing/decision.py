@@ -65,7 +65,7 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
 
     # 1. After a rejected or lost Pod, the Sandbox pauses.
     if obstacles.backoff_seconds > 0:
-        if queue.waits_for == obstacles.backoff_reason:
+        if queue.waiting_reason == obstacles.backoff_reason:
             return _wait_as_before(sandbox, Until.CURRENT_BACKOFF, obstacles.backoff_seconds)
         return Wait(None, until=Until.CURRENT_BACKOFF, retry_seconds=obstacles.backoff_seconds)
 
@@ -97,7 +97,7 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
 
     # 6. Those that already wait for the namespace's quota go first.
     if queue.quota_rejection is not None:
-        if queue.waits_for == PlacedReason.QUOTA_EXCEEDED:
+        if queue.waiting_reason == PlacedReason.QUOTA_EXCEEDED:
             return _wait_as_before(sandbox, Until.QUOTA)
         return _wait_for_quota(queue.quota_rejection, requirements)
 
@@ -130,7 +130,7 @@ def _find_node(sandbox: Sandbox, requirements: Requirements, inputs: SandboxInpu
 
     # 10. Best-of-K chooses a node, unless a Sandbox just like this one is ahead of it and has found none. One that is
     #     about to ask for a new node searches even then.
-    is_behind_an_equal = inputs.queue.has_equal_ahead and inputs.queue.waits_for in WAITS_FOR_NODE
+    is_behind_an_equal = inputs.queue.has_equal_ahead and inputs.queue.waiting_reason in WAITS_FOR_NODE
     if is_behind_an_equal and not should_ask:
         return _wait_as_before(sandbox, Until.ITS_TURN, _retry_seconds(seconds_left, inputs, is_asking=False))
     choice = _choose(requirements, inputs, cluster)
@@ -182,7 +182,7 @@ def may_create_unbound(
 
 def seconds_until_asking(requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs) -> float:
     """Return how much longer to wait before asking for a node. Waiting is useless for a resource that no node lists."""
-    if cluster.fleet.unlisted(requirements.requests):
+    if cluster.fleet.unlisted_resources(requirements.requests):
         return 0.0
     after_seconds = cluster.settings.scheduler_after_seconds
     if after_seconds is None:
@@ -202,7 +202,7 @@ def _operator_binds(
     if unbound.can_preempt or scheduler_features(sandbox.spec):
         return False
     # A resource that no node lists may come from a DRA driver, which needs kube-scheduler.
-    return not cluster.fleet.unlisted(requirements.requests)
+    return not cluster.fleet.unlisted_resources(requirements.requests)
 
 
 def _is_up_to_date(pod: PodFacts, sandbox: Sandbox, new_pod: NewPodInputs) -> bool:
@@ -285,7 +285,7 @@ def _ask_for_node(
 ) -> CreateUnbound | Delegate | None:
     """Leave the Pod to kube-scheduler if only that can help, unless it would take a node that we count as full."""
     unbound = inputs.unbound
-    if unbound.may_bind and not cluster.fleet.unlisted(requirements.requests):
+    if unbound.may_bind and not cluster.fleet.unlisted_resources(requirements.requests):
         has_full_node = _is_full_by_own_rules(choice)
     else:
         has_full_node = Rejection.MEMORY_CEILING in choice.rejected

@@ -43,7 +43,7 @@ class Gatherer:
         notes = work.notes
         new_pod = NewPodInputs(work.next_attempt, work.run_as(state.settings.run_as))
         inputs = SandboxInputs(new_pod)
-        inputs.queue.waits_for = work.seen.waits_for
+        inputs.queue.waiting_reason = work.seen.waiting_reason
         if unbound is not None:
             await self._add_unbound_pod(work, inputs, unbound)
 
@@ -92,7 +92,7 @@ class Gatherer:
             unavailable = inputs.failures.excluded | self._waits.kept_for_others(work.uid)
             inputs.warm_pod = await self._claims.find(work, requirements, unavailable)
             if not isinstance(inputs.warm_pod, Hit):
-                await state.admission.wait_for_first_answer(sandbox.namespace)
+                await state.admission.wait_for_first_response(sandbox.namespace)
                 await self._add_unbound_options(work, inputs, requirements)
         else:
             inputs.unbound.can_preempt = await self._can_preempt(inputs, requirements)
@@ -107,9 +107,9 @@ class Gatherer:
     async def _add_unbound_pod(self, work: Work, inputs: SandboxInputs, pod: PodFacts) -> None:
         inputs.unbound.pod = pod
         inputs.new_pod.attempt = work.number_of(pod)
-        work.notes.attempts.count(inputs.new_pod.attempt)
+        work.notes.attempts.note_pod_made(inputs.new_pod.attempt)
         inputs.unbound.may_bind = await self._state.unbound.is_permitted()
-        inputs.unbound.has_replaced_ineffective_pod = work.notes.placing.has_asked_in_vain
+        inputs.unbound.has_replaced_ineffective_pod = work.notes.placing.has_replaced_ineffective_pod
 
     async def _add_unbound_options(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
         """Add whether the Sandbox can have an unbound Pod, if it needs one for admission or to ask for a node."""

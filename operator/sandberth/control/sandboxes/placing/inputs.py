@@ -75,7 +75,7 @@ class AdmissionInputs:
 class QueueInputs:
     """Where the Sandbox stands among those that wait for quota or for a node."""
 
-    waits_for: str = ""  # The reason in its status, if it is Pending.
+    waiting_reason: str = ""  # The reason in its status, if it is Pending.
     waited_seconds: float = 0.0
     quota_rejection: str | None = None  # What the API server told the Sandboxes that are ahead of it.
     has_equal_ahead: bool = False  # A Sandbox with the same requirements waits for a node ahead of it.

@@ -2,7 +2,7 @@
 
 import logging
 import time
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Any
 
@@ -27,16 +27,15 @@ from sandberth.control.sandboxes.placing.creates import Creates
 from sandberth.control.sandboxes.placing.decision import decide
 from sandberth.control.sandboxes.placing.gathering import Gatherer
 from sandberth.control.sandboxes.placing.inputs import SandboxInputs
-from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.attempt import OpenRequest, Record
-from sandberth.control.scheduling.autoscalers import ask_for_node, for_autoscalers, may_meet_full_nodes
+from sandberth.control.scheduling.autoscalers import ask_for_node, needs_full_node_term, with_full_node_term
 from sandberth.control.scheduling.binder import rejection_reason
 from sandberth.control.scheduling.explanation import decision_record, placed_message
-from sandberth.control.telemetry.logfilter import EVERY_ONE
+from sandberth.control.telemetry.logfilter import NEVER_SUPPRESS
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.bestofk import reserve
 from sandberth.core.placement.choice import NodeChoice
@@ -51,19 +50,15 @@ from sandberth.kube.resources.sandbox import Decision
 LOG = logging.getLogger(__name__)
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class Placer:
     _state: State
-    _reader: Reader
+    _gatherer: Gatherer
     _writer: StatusWriter
     _remover: Remover
     _waits: Waits
     _claims: Claims
     _creates: Creates
-    _gatherer: Gatherer = field(init=False)
-
-    def __post_init__(self) -> None:
-        self._gatherer = Gatherer(self._state, self._reader, self._waits, self._claims)
 
     async def place(self, work: Work, unbound: PodFacts | None) -> PodFacts | Result:  # noqa: C901, PLR0911 - One for each action.
         """Take the next step towards a node. Return the Pod if it was placed, or left to kube-scheduler."""
@@ -85,8 +80,8 @@ class Placer:
                 _open_request(work, inputs, manifest, node.facts.name, record)
                 return await self.create(work)
             case CreateUnbound(manifest, requirements):
-                if notes.has_asked_in_vain or may_meet_full_nodes(self._state, requirements):
-                    manifest = for_autoscalers(self._state, manifest)
+                if notes.has_replaced_ineffective_pod or needs_full_node_term(self._state, requirements):
+                    manifest = with_full_node_term(self._state, manifest)
                 _open_request(work, inputs, manifest)
                 return await self.create(work)
             case Bind(node, pod):
@@ -94,7 +89,7 @@ class Placer:
                 _open_request(work, inputs, binding(pod, node.facts), node.facts.name, record)
                 return await self.create(work)
             case Replace(pod, why):
-                notes.has_asked_in_vain |= action.is_ineffective
+                notes.has_replaced_ineffective_pod |= action.is_ineffective
                 return await self._replace(work, pod, why)
             case ReplaceForNode(pod=pod):
                 return await self._replace(work, pod, "it had only asked for a node, and one has room now")
@@ -143,7 +138,9 @@ class Placer:
         self._count_decision(action.choice, decision_seconds)
         record = decision_record(action.choice, attempt, parameters, utc(state.wall_s()))
         text = "Sandbox %s/%s: attempt %d goes to %s, score %.3f."
-        LOG.info(text, sandbox.namespace, sandbox.name, attempt, action.node.facts.name, record.score, extra=EVERY_ONE)
+        LOG.info(
+            text, sandbox.namespace, sandbox.name, attempt, action.node.facts.name, record.score, extra=NEVER_SUPPRESS
+        )
         ignored = ignored_preferences(sandbox.spec)
         left_to_scheduler = scheduler_features(sandbox.spec)
         message = placed_message(action.choice, parameters, action.requirements, ignored, left_to_scheduler)
@@ -154,7 +151,7 @@ class Placer:
         return Record.encode(attempt, record, message)
 
     async def _replace(self, work: Work, unbound: PodFacts, why: str) -> Result:
-        work.notes.pod.taken_by = why
+        work.notes.pod.removal_reason = why
         return await self._remover.remove(work, unbound, only_if_unchanged=True)
 
     def _count_decision(self, choice: NodeChoice | None, seconds: float) -> None:
@@ -175,7 +172,7 @@ class Placer:
         if not may_displace_warm_pods:
             lacks_toleration = wait.choice is not None and Rejection.TAINTED in wait.choice.rejected
             may_gain_toleration = lacks_toleration and not inputs.admission.changes_placement
-            if not may_gain_toleration or not admission.take_dry_run(requirements):
+            if not may_gain_toleration or not admission.acquire_dry_run(requirements):
                 return wait
 
         result = await self._gatherer.dry_run(work, inputs.new_pod)

@@ -1,0 +1,36 @@
+"""Runs blocking calls in threads of their own."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+class ThreadPerCall(ThreadPoolExecutor):
+    """Starts a thread for each call, such as a DNS lookup.
+
+    Python's pools reject work after the main thread ends, but other threads may still have Sandboxes to delete.
+    """
+
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> "Future[T]":
+        outcome: Future[T] = Future()
+
+        def run() -> None:
+            if not outcome.set_running_or_notify_cancel():
+                return
+            try:
+                outcome.set_result(fn(*args, **kwargs))
+            except BaseException as error:  # noqa: BLE001 - The future passes the error to the caller.
+                outcome.set_exception(error)
+
+        threading.Thread(target=run, name="sandberth-client-call", daemon=True).start()
+        return outcome
+
+
+async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
+    """Call a blocking function in a new daemon thread, so that it neither occupies a pool nor delays Python's exit."""
+    outcome = ThreadPerCall().submit(function, *arguments)
+    return await asyncio.wrap_future(outcome)
