@@ -18,10 +18,13 @@ _FORGET_LOSSES_AFTER_SECONDS = 600.0
 class Backoff:
     """Delays the next attempt of a Sandbox whose creates were rejected, or whose Pods were lost."""
 
+    # The backoff after rejected creates.
     rejections: int = 0
     reason: str = ""
     _fingerprint: int = 0
-    _retry_at_s: float = 0.0
+    _retry_at_s: float = 0.0  # This is 0 if no backoff is set.
+
+    # The backoff after lost Pods.
     _losses: int = 0
     _lost_attempt: int = 0
     _lost_at_s: float = 0.0
@@ -67,7 +70,7 @@ class Backoff:
 
     def shorten(self, reason: PlacedReason, retry_at_s: float) -> bool:
         """If the backoff has this reason, make it end at `retry_at_s` at the latest and return True."""
-        if self.reason != reason or not self._retry_at_s:
+        if self.reason != reason or self._retry_at_s == 0:
             return False
         self._retry_at_s = min(self._retry_at_s, retry_at_s)
         return True

@@ -30,6 +30,10 @@ class _Exclusion:
     # Sandbox's spec at that time. The exclusion ends as soon as the spec changes.
     fingerprint: int | None = None
 
+    @property
+    def is_for_failed_binding(self) -> bool:
+        return self.fingerprint is not None
+
     def is_over(self, now_s: float, changes: int, fingerprint: int) -> bool:
         has_spec_changed = self.fingerprint is not None and self.fingerprint != fingerprint
         if has_spec_changed or now_s >= self.expires_s:
@@ -42,15 +46,19 @@ class _Exclusion:
 
 @dataclass(slots=True)
 class ExcludedNodes:
-    """Tracks the nodes whose kubelet did not run a Sandbox's Pod, or to which kube-scheduler could not bind it."""
+    """Tracks the nodes whose kubelet did not run a Sandbox's Pod, or to which kube-scheduler could not bind it.
+
+    The latter are "unbindable", and are tried in rounds. Each stays excluded until no other node is left. That ends the
+    round, and after a pause the next one may use them all again.
+    """
 
     last_message: str = ""
     failed_starts: int = 0  # Counts the Pods that failed before they ran, although their node had room.
     failed_nodes: tuple[str, ...] = ()  # The UIDs of the nodes that tried to start a Pod, and could not.
-    retry_unbindable_at_s: float = 0.0
+    retry_unbindable_at_s: float = 0.0  # When the next round begins, if no further node is left for this one.
     rounds: int = 0  # How often kube-scheduler has refused all nodes with room.
     _by_uid: dict[str, _Exclusion] = field(default_factory=dict)
-    _counted_pod: str | None = None
+    _counted_pod: str | None = None  # The UID of the last Pod counted, which several reconciles may see.
     _kubelet_rejections: int = 0
     _failed_bindings: int = 0
     _has_lacked_address: bool = False
@@ -60,7 +68,7 @@ class ExcludedNodes:
     @property
     def has_unbindable(self) -> bool:
         """Whether a node is excluded because kube-scheduler could not bind the Pod to it."""
-        return any(each.fingerprint is not None for each in self._by_uid.values())
+        return any(each.is_for_failed_binding for each in self._by_uid.values())
 
     def count_rejection(self, pod_uid: str, node: Node | None, now_s: float, rng: Random, *, pod_failed: bool) -> None:
         """Exclude the node that did not run a Pod. Each Pod counts once."""
@@ -115,16 +123,19 @@ class ExcludedNodes:
             return 0.0
         self._counted_pod = pod_uid
         self._failed_bindings += 1
+
+        # This node may turn out to be the last of its round.
         round_pause = pause_seconds(self.rounds + 1, rng, first=first_pause, longest=_MAX_EXCLUSION_SECONDS)
         self.retry_unbindable_at_s = now_s + round_pause
 
+        # The exclusions of the nodes that failed earlier may have got an expiry, which is taken away again.
         unbindable = [uid for uid, exclusion in self._by_uid.items() if exclusion.fingerprint == fingerprint]
         if node is not None:
             unbindable.append(node.facts.uid)
         for uid in unbindable:
             self._by_uid[uid] = _Exclusion(until_s=inf, fingerprint=fingerprint)
 
-        # Nodes are tried in batches, with a pause only after the last node of each.
+        # Regardless of rounds, nodes are tried in batches, with a pause only after the last node of each.
         if self._failed_bindings % _NODES_BEFORE_BACKOFF != 0:
             return 0.0
         batches = self._failed_bindings // _NODES_BEFORE_BACKOFF
@@ -158,7 +169,10 @@ class ExcludedNodes:
         return min((exclusion.next_end_s(now_s) for exclusion in self._by_uid.values()), default=inf)
 
     def schedule_unbindable_retry(self) -> bool:
-        """Set `retry_unbindable_at_s` as the expiry of node exclusions that have none. Return whether any changed."""
+        """End the round, so that the unbindable nodes are allowed again at `retry_unbindable_at_s`.
+
+        Return False if there is no round to end.
+        """
         unlimited = [exclusion for exclusion in self._by_uid.values() if exclusion.expires_s == inf]
         if not unlimited:
             return False

@@ -4,7 +4,8 @@ A limit grows by one per round of fast responses and shrinks when they are not (
 decrease). Excess work waits in the operator, in a fair order, and not in the server.
 
 A webhook can make one tenant (a namespace) slow while the server is idle. So each tenant has a limit of its own besides
-the shared one, which only a busy server lowers. And work that hangs leaves its shared slots to the other tenants.
+the shared one, which only a busy server lowers. If a tenant finishes nothing for `SLOW_SECONDS`, all its running work
+"hangs", and no longer counts against the shared limit, so that the other tenants can go on.
 """
 
 import time

@@ -16,7 +16,8 @@ from sandberth.control.queue.unschedulable import Ticket
 # Wait this long after a Pod ends, while Kubernetes recounts the quota's usage. A Pod created before the recount is
 # rejected, and one created during it can go uncounted, so that the namespace exceeds its quota.
 _RECOUNT_SECONDS = 0.25
-# A quota can be raised unnoticed, so a rejection is trusted only this long, times the number of groups.
+# A quota can be raised unnoticed, so a rejection is trusted only briefly. The time grows with the number of groups,
+# because each of them then tries again.
 _TRUSTED_SECONDS_PER_GROUP = 0.5
 # A group that is still rejected after a Pod's end may be overtaken for this long, because it may lack another resource.
 _OVERTAKABLE_SECONDS = 1.0
@@ -36,7 +37,8 @@ class _Group:
     tickets: list[Ticket] = field(default_factory=list)
     rejected_s: float = -inf
     is_due: bool = True
-    recount_at_s: float | None = None  # When the quota will reflect a Pod's end that no group has benefited from yet.
+    # After a Pod has ended, this is when Kubernetes will have recounted the quota. The group's retry waits for that.
+    recount_at_s: float | None = None
     overtakable_until_s: float = -inf
 
     def blocks_later_groups(self, now_s: float) -> bool:
@@ -89,16 +91,19 @@ class QuotaQueues:
         now_s = self._now_s()
         position = self._position(ticket, demand)
         ahead = [group for group in groups if self._group_position(group) < position]
-        own_group = next((group for group in ahead if group.demand == demand), None)
+        # A Sandbox's own group is ahead of it only if it holds an older Sandbox.
+        own_group_ahead = next((group for group in ahead if group.demand == demand), None)
 
+        # If the Sandbox would wait and no group is about to try, old rejections must be checked again.
         outdated = []
-        is_waiting = own_group is not None or ticket.uid in self._members
+        is_waiting = own_group_ahead is not None or ticket.uid in self._members
         if is_waiting and not any(group.is_due for group in groups):
             trusted_seconds = _TRUSTED_SECONDS_PER_GROUP * len(groups)
             outdated = [group for group in ahead if now_s - group.rejected_s > trusted_seconds]
 
-        if own_group is not None:
-            return own_group, outdated
+        if own_group_ahead is not None:
+            return own_group_ahead, outdated
+        # Outdated groups are about to become due, and there are some only while no other group is.
         due = outdated or [group for group in ahead if group.is_due]
         blocker = next((group for group in due if group.blocks_later_groups(now_s)), None)
         return blocker, outdated
@@ -122,10 +127,15 @@ class QuotaQueues:
         now_s = self._now_s()
         group.message = message
         group.rejected_s = now_s
-        if group.recount_at_s is not None and group.recount_at_s <= now_s:
+        if group.recount_at_s is None:
+            group.is_due = False
+        elif now_s < group.recount_at_s:
+            group.is_due = True  # This try came before the recount, so the group gets another.
+        else:
+            # The quota that the ended Pod has freed is not enough for this group, but may be for a later one.
+            group.is_due = False
             group.recount_at_s = None
             group.overtakable_until_s = now_s + _OVERTAKABLE_SECONDS
-        group.is_due = group.recount_at_s is not None
         self._retry_next(ticket.namespace)
 
     def retry_after_recount(self, namespace: str) -> None:
@@ -148,12 +158,17 @@ class QuotaQueues:
             del groups[group.demand]
         if not groups:
             del self._groups[ticket.namespace]
-        elif index == 0:
+            return
+        if index != 0:
+            return
+
+        if group.tickets:
             group.is_due = True
             group.overtakable_until_s = -inf
-            for each in groups.values():
-                each.recount_at_s = None
-            self._retry_next(ticket.namespace)
+        # The Sandbox has usually got its Pod, and so has taken the freed quota that the groups were waiting for.
+        for each in groups.values():
+            each.recount_at_s = None
+        self._retry_next(ticket.namespace)
 
     def _position(self, ticket: Ticket, demand: QuotaDemand) -> tuple[int, Ticket]:
         """Return a Sandbox's sort key: the highest priority comes first, and then the oldest."""

@@ -4,6 +4,10 @@ Priority comes first. At equal priority namespaces take turns, and inside a name
 
 The Sandboxes are grouped by requirements. When capacity is freed, only the first of each group is retried, and the next
 one only if that succeeds. So a thousand identical Sandboxes cost one placement decision per change.
+
+A node may keep its free room for a waiting Sandbox, so that smaller ones cannot starve it. A group is "held back" while
+it waits for those ahead of it to take their room. A Sandbox is "woken" from when it is queued for a retry until that
+retry ends, with `remove_placed` if it got a node, or with `add` if it did not.
 """
 
 import asyncio
@@ -30,7 +34,7 @@ class Ticket(NamedTuple):
     """Identifies a Sandbox in a queue. Tickets sort by age, and are the same after a restart."""
 
     created_s: float
-    first_version: int
+    first_version: int  # The resourceVersion at which it was first seen, which orders those of the same second.
     uid: str
     namespace: str
 
@@ -74,7 +78,7 @@ class NodeQueue(Generic[G]):
         self._held_back: set[G] = set()  # The groups that may have room once those ahead of them are placed.
         self._is_wake_scheduled = False
         self._next_wake_s = 0.0
-        # This timer retries the waiting Sandboxes while kept room or the memory ceiling blocks one.
+        # This timer runs while a Sandbox is blocked by the memory ceiling, or by room that is kept for another.
         self._recheck: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
@@ -97,7 +101,7 @@ class NodeQueue(Generic[G]):
         return self._heads_of(self._groups)
 
     def heads_for(self, node_labels: Iterable[Label], uids: Iterable[str]) -> list[tuple[Ticket, G]]:
-        """Like `heads`, but only for the groups that could select a node, and for those of the given Sandboxes."""
+        """Like `heads`, but only for the groups that a node with these labels may suit, plus the groups of `uids`."""
         groups = {self._members[uid].group for uid in uids if uid in self._members}
         for label in (None, *node_labels):
             groups.update(self._groups_by_label.get(label, ()))
@@ -129,19 +133,21 @@ class NodeQueue(Generic[G]):
         if is_held_back:
             self._held_back.add(group)
             if was_woken and self._first(group).uid != uid:
-                self._try_first(group)  # The turn has passed on since this Sandbox was woken.
+                # Another Sandbox has become the group's first since this one was woken, and the room may be for it.
+                self._wake_first_of(group)
         elif was_woken:
+            # The retry found no room at all, so this group is out, and the next one gets its chance.
             self._held_back.discard(group)
-            self._try_next()
+            self._wake_next_held_back()
 
     def remove(self, uid: str) -> None:
         """Remove a Sandbox. If it was being retried or was first in its group, retry the one that is next."""
         waiter = self._members.get(uid)
         if waiter is None:
             return
-        was_first = uid in self._woken or self._first(waiter.group) is waiter.ticket
+        had_its_turn = uid in self._woken or self._first(waiter.group) is waiter.ticket
         self._drop(waiter.ticket, waiter.group)
-        if was_first:
+        if had_its_turn:
             self._pass_on(waiter.group)
 
     def remove_placed(self, ticket: Ticket) -> None:
@@ -168,7 +174,7 @@ class NodeQueue(Generic[G]):
             self._recheck = asyncio.get_running_loop().call_later(_RECHECK_SECONDS, self._run_recheck)
 
     def recheck_soon(self) -> None:
-        """If `recheck_later` has scheduled a retry, also retry the waiting Sandboxes soon."""
+        """Retry soon, but only if `recheck_later` has noted that kept room or the memory ceiling blocks a Sandbox."""
         if self._recheck is not None:
             self.wake_soon()
 
@@ -180,7 +186,7 @@ class NodeQueue(Generic[G]):
         """Retry the first Sandbox of each group."""
         self._is_wake_scheduled = False
         for _, group in self.heads():
-            self._try_first(group)
+            self._wake_first_of(group)
 
     def _is_in_group(self, uid: str, group: G) -> bool:
         waiter = self._members.get(uid)
@@ -243,17 +249,17 @@ class NodeQueue(Generic[G]):
         self.recheck_soon()  # A node may have been kept for that Sandbox, so any other may fit now.
         if group in self._groups:
             self._held_back.add(group)
-        self._try_next()
+        self._wake_next_held_back()
 
-    def _try_next(self) -> None:
+    def _wake_next_held_back(self) -> None:
         if self._held_back:
             next_group = min(self._held_back, key=self._group_position)
-            self._try_first(next_group)
+            self._wake_first_of(next_group)
 
     def _group_position(self, group: G) -> tuple[Any, ...]:
         return self.position(self._first(group), group)
 
-    def _try_first(self, group: G) -> None:
+    def _wake_first_of(self, group: G) -> None:
         self._held_back.discard(group)
         uid = self._first(group).uid
         self._woken.add(uid)

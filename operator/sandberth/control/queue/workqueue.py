@@ -70,12 +70,14 @@ class WorkQueue(Generic[K]):
         return sum(len(lane.keys) for lane in self._lanes.values())
 
     def waits(self) -> dict[str, tuple[int, float]]:
-        """Return the queue length and the first key's wait in seconds, for each lane used so far."""
+        """Return the queue length and the longest wait in seconds, for each lane used so far."""
         waits = dict.fromkeys(self._lanes, (0, 0.0))
-        now_s = asyncio.get_running_loop().time() if self._queued else 0.0
-        for name, since_s in self._queued.values():
-            count, longest = waits[name]
-            waits[name] = count + 1, max(longest, now_s - since_s)
+        if not self._queued:
+            return waits
+        now_s = asyncio.get_running_loop().time()
+        for lane_name, since_s in self._queued.values():
+            count, longest = waits[lane_name]
+            waits[lane_name] = count + 1, max(longest, now_s - since_s)
         return waits
 
     def add(self, key: K) -> None:
@@ -84,12 +86,14 @@ class WorkQueue(Generic[K]):
         if key in self._running:
             self._changed_while_running.add(key)
             return
-        name, tenant = self._classify(key)
-        if self._lane_of(key) != name:
-            self._queued[key] = _Queued(name, asyncio.get_running_loop().time())
-            lane = self._lanes[name]
-            lane.keys.push(key, tenant)
-            lane.changed.set()
+        lane_name, tenant = self._classify(key)
+        if self._lane_of(key) == lane_name:
+            return  # The key already waits there.
+        # If the key waits in another lane, that entry stays behind, and `_serve` skips it.
+        self._queued[key] = _Queued(lane_name, asyncio.get_running_loop().time())
+        lane = self._lanes[lane_name]
+        lane.keys.push(key, tenant)
+        lane.changed.set()
 
     def add_after(self, key: K, seconds: float) -> None:
         """Queue the key after `seconds`, unless it is already scheduled earlier. Infinity means never."""
