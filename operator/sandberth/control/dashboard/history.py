@@ -24,7 +24,7 @@ class Spread(NamedTuple):
 def spread_of(shares: Sequence[float]) -> Spread:
     if not any(shares):
         return Spread(None, None)
-    even = evenness((), shares)
+    even = evenness(counts=(), fractions=shares)
     return Spread(even.cv_allocated, even.max_over_mean)
 
 

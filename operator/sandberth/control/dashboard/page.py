@@ -42,7 +42,7 @@ class Page:
         now_s = state.now_s()
         process = Process(
             version=__version__,
-            started=self._run_id,
+            run_id=self._run_id,
             role=self._role(),
             leader=self._leader(),
             up_seconds=int(now_s - self._started_s),

@@ -26,14 +26,14 @@ _FLAG_MEANINGS = {(field.alias or name): (field.description or "") for name, fie
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """The serving process. `started` is unique to one run, so the dashboard can detect a restart.
+    """The serving process. `run_id` lets the dashboard detect a restart.
 
     `role` is leading, standby or starting, or scoring for `sandberth scores`. On standby, `leader` names the leader if
     it is known.
     """
 
     version: str
-    started: str
+    run_id: str
     role: str
     leader: str
     up_seconds: int
@@ -65,7 +65,7 @@ def snapshot(
     return {
         "process": {
             "version": process.version,
-            "started": process.started,
+            "started": process.run_id,
             "role": process.role,
             "leader": process.leader,
             "upSeconds": process.up_seconds,

@@ -78,6 +78,7 @@ class Rows:
 
 
 def _current_totals(account: Account, cached: _CachedTotals | None) -> _CachedTotals:
+    # `changes` counts only what may free room, so the other counters are needed to notice new Pods and reservations.
     counters = (account.changes, len(account.allocations), account.in_progress, account.reported_only_cpu)
     inputs = (account, account.report, counters)
     if cached is not None and cached.inputs == inputs:
@@ -127,6 +128,7 @@ def _reported_only_sandboxes(account: Account, pool_uids: Container[str]) -> int
     """Count the sandboxes that only the node's report lists, without the warm Pods of pools."""
     count = 0
     for attempt_id in account.reported_only:
+        # An attempt's ID begins with the UID of its Sandbox or pool, and a dot.
         owner_uid, _, _ = attempt_id.rpartition(".")
         if owner_uid not in pool_uids:
             count += 1

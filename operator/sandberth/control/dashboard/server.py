@@ -146,8 +146,12 @@ def is_own_host(host: str, configured: str) -> bool:
     """Return whether a Host header is an IP address, localhost, or the value of `--dashboard-host`."""
     try:
         name = urlsplit(f"//{host}").hostname
-        if name not in {"localhost", configured.lower()}:
-            ipaddress.ip_address(name or "")  # This raises ValueError for any other name.
+    except ValueError:
+        return False
+    if name in {"localhost", configured.lower()}:
+        return True
+    try:
+        ipaddress.ip_address(name or "")
     except ValueError:
         return False
     return True

@@ -31,8 +31,8 @@ class Scored(NamedTuple):
 
     def describe(self) -> tuple[Decision, str]:
         """Return the placement decision in the format of a Sandbox's status, and its message."""
-        record = decision_record(self.decision, 1, self.parameters, utc(self.wall_s))
-        return record, placed_message(self.decision, self.parameters, self.requirements, ())
+        record = decision_record(self.decision, attempt=1, parameters=self.parameters, now=utc(self.wall_s))
+        return record, placed_message(self.decision, self.parameters, self.requirements, ignored=())
 
 
 class DecisionHistory:

@@ -23,7 +23,7 @@ class InProgress:
     def add(self, pod: PodFacts, node_uid: str) -> None:
         """Reserve capacity for a scored Pod, unless the Pod cache already shows it as bound, gone or unschedulable."""
         self.remove(pod.uid)
-        if self._is_decided(pod.uid, pod.resource_version):
+        if self._is_scheduling_over(pod.uid, pod.resource_version):
             return
         if len(self._versions) >= _MAX_PODS:
             oldest_uid = next(iter(self._versions))
@@ -37,8 +37,8 @@ class InProgress:
 
     def sweep(self) -> None:
         """Release the reservations of Pods that came and went while the watch was broken, and so caused no event."""
-        decided = [uid for uid, version in self._versions.items() if self._is_decided(uid, version)]
-        for uid in decided:
+        uids = [uid for uid, version in self._versions.items() if self._is_scheduling_over(uid, version)]
+        for uid in uids:
             self.remove(uid)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
@@ -46,15 +46,16 @@ class InProgress:
         if pod is None or pod.uid not in self._versions:
             return
         is_deleted = new is None
-        if is_deleted or self._is_decided(pod.uid, self._versions[pod.uid]):
+        if is_deleted or self._is_scheduling_over(pod.uid, self._versions[pod.uid]):
             self.remove(pod.uid)
 
-    def _is_decided(self, uid: str, version: int) -> bool:
+    def _is_scheduling_over(self, uid: str, version: int) -> bool:
         """Return whether a Pod has ended, has a node, or was found unschedulable after resourceVersion `version`."""
         pods = self._state.stores.pods
         pod = pods.get(uid)
         if pod is None:
             # If the cache has already passed this version, the Pod must have been deleted.
+            # Version 0 means that the request named none, which leaves that open.
             return 0 < version <= pods.resource_version
         if pod.node_name or pod.deleting or pod.terminal:
             return True

@@ -35,7 +35,7 @@ from sandberth.kube.resources.nodecapacity import NodeCapacity, readable
 from sandberth.kube.resources.nodes import decode_node
 
 LOG = logging.getLogger(__name__)
-_SWEEP_SECONDS = 1.0
+_HOUSEKEEPING_SECONDS = 1.0
 _MAX_SILENCE_SECONDS = 300.0
 
 
@@ -79,7 +79,7 @@ class Extender:
         """Serve until `stopped` is set. Raises SandberthError if a port is in use or a watch cannot go on."""
         settings = self._state.settings
         loops = [
-            self._sweep,
+            self._run_housekeeping,
             self._watch_flags,
             self._pod_informer.run,
             self._node_informer.run,
@@ -116,17 +116,18 @@ class Extender:
         for failures in count(1):
             try:
                 self._flags.installed_lines = await read_installed_flags(
-                    state.api.client, state.settings.namespace, None
+                    state.api.client, state.settings.namespace, flags=None
                 )
                 break
             except SandberthError:
                 await asyncio.sleep(watch_pause(failures, state.rng))
+        # Apply the installed values now, because a ConfigMap that does not exist causes no event.
         self._flags.observe(None)
         await self._flags_informer.run()
 
-    async def _sweep(self) -> None:
+    async def _run_housekeeping(self) -> None:
         while True:
-            await asyncio.sleep(_SWEEP_SECONDS)
+            await asyncio.sleep(_HOUSEKEEPING_SECONDS)
             self._scorer.in_progress.sweep()
             self._state.fleet.starts.review(self._state.now_s())
             self._scorer.history.publish(self._state.decisions)
@@ -147,7 +148,10 @@ class Extender:
         return None
 
     def _decision_document(self, path: str) -> bytes | None:
-        _, _, pod_uid = path.partition("/decisions/")
+        """Serve /decisions/POD_UID. Return None for an unknown Pod or another path."""
+        _, separator, pod_uid = path.partition("/decisions/")
+        if not separator:
+            return None
         return self._scorer.history.document(pod_uid)
 
     def _exposition(self) -> bytes:

@@ -57,7 +57,8 @@ class Scorer:
             # The extender already counts a new Pod by its size. Adding its projected usage (an estimate of what it will
             # use) would count the Pod twice.
             projected_usage=False,
-            memory_score=False,  # It would outweigh the CPU usage, which is what evens out hidden load.
+            # A memory term would outweigh the CPU usage, which alone shows the Pods that use more than they request.
+            memory_score=False,
             sampler=Sampler.UNIFORM,
         )
 
@@ -82,6 +83,7 @@ class Scorer:
             pod.nominal, pod.requests, constraints=constraints, images=pod.images, namespace=pod.namespace
         )
         placement = PlacementRequest(state.fleet, requirements, parameters, state.rng, state.now_s())
+        # If this Pod was scored before, its own reservation must not count against that node.
         self.in_progress.remove(pod.uid)
         healthy = self._without_failing_nodes(request.node_names, pod)
         with state.metrics.placement_seconds.time():
@@ -114,17 +116,18 @@ class Scorer:
         """
         fleet = self._state.fleet
         names = dict.fromkeys(offered)  # This serves as an ordered set.
-        closed = [health for health in fleet.starts.failing() if health.is_closed_to(pod.namespace)]
-        failed_before = fleet.starts.failed_on(pod.workload, self._state.now_s())
-        for health in (*closed, *failed_before):
-            if (node := fleet.nodes.get(health.node_uid)) is not None:
+        failing = [health.node_uid for health in fleet.starts.failing() if health.is_closed_to(pod.namespace)]
+        failed_before = [health.node_uid for health in fleet.starts.failed_on(pod.workload, self._state.now_s())]
+        for node_uid in failing + failed_before:
+            if (node := fleet.nodes.get(node_uid)) is not None:
                 names.pop(node.facts.name, None)
         return names or dict.fromkeys(offered)
 
     def _choose(self, preferred: list[str], offered: Iterable[str], request: PlacementRequest) -> NodeChoice:
         """Try preferred nodes first, and those with a PreferNoSchedule taint last, as kube-scheduler does.
 
-        A node that kube-scheduler would not choose stays empty, and would be recommended again and again.
+        Otherwise kube-scheduler could overrule the recommendation. That node would then stay empty, and so be
+        recommended again and again.
         """
 
         def is_untainted(node: Node) -> bool:
@@ -167,6 +170,7 @@ def _with_scored_size(pod: Pod) -> PodFacts:
     """Return a Pod's facts, with a nominal size that counts even if the Pod requests little or nothing."""
     facts = pod_facts(pod)
     requested = facts.requests.size
+    # Annotations may set the memory below its default, but not the CPU. So only the CPU is raised after reading them.
     fallback = Resources(requested.cpu_millicores, max(requested.memory_bytes, DEFAULT_SIZE.memory_bytes))
     size = nominal_of(pod.metadata.annotations or {}, fallback)
     cpu = max(size.cpu_millicores, DEFAULT_SIZE.cpu_millicores)

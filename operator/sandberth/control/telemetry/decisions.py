@@ -19,7 +19,7 @@ class Entry(NamedTuple):
 
 
 class DecisionLog:
-    """The latest placement decisions. Adding one is cheap, because the Sandbox's status needs the same object."""
+    """The latest placement decisions. Adding one is cheap, because it was already built for the Sandbox's status."""
 
     def __init__(self, length: int = MAX_ENTRIES) -> None:
         self._entries: deque[Entry] = deque(maxlen=length)

@@ -59,7 +59,7 @@ class _Event:
     message: str
     name: str
     queued_s: float
-    # A new leader that reports a single occurrence again leaves the stored Event alone.
+    # Whether the Event is about one particular occurrence (a `case`), which a new leader must not count a second time.
     is_single_occurrence: bool = False
     count: int = 1
     sent_s: float | None = None  # When the Event was last sent, or None if it never was.
@@ -196,25 +196,32 @@ class Events:
     async def _send(self, api: "Api", event: _Event, *, is_new: bool) -> None:
         now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
         if not is_new:
-            try:
-                await api.patch_event(event.about.namespace, event.name, event.patch(now))
-            except ApiError as error:
-                if not error.not_found:
-                    raise
-            else:
-                return  # The update succeeded. Only an Event that has expired must be created again.
+            was_updated = await _update_stored(api, event, now)
+            if was_updated:
+                return
         try:
             await api.create_event(event.about.namespace, event.body(now))
         except ApiError as error:
             if not error.already_exists:
                 raise
-            # An earlier leader already created this Event, so update it and add its stored count to this replica's
-            # count.
+            # An earlier leader has created this Event. The patch leaves its count alone, and the response tells this
+            # replica where to continue counting.
             if not event.is_single_occurrence:
                 patch = {"message": event.message, "lastTimestamp": now}
                 own_count = event.count
                 stored = await api.patch_event(event.about.namespace, event.name, patch)
                 event.count = own_count + stored.get("count", 0)
+
+
+async def _update_stored(api: "Api", event: _Event, now: str) -> bool:
+    """Update an Event that was sent before. Return False if it has expired, and so must be created again."""
+    try:
+        await api.patch_event(event.about.namespace, event.name, event.patch(now))
+    except ApiError as error:
+        if error.not_found:
+            return False
+        raise
+    return True
 
 
 def _key(about: InvolvedObject, reason: str, case: str = "") -> Key:

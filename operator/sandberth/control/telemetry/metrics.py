@@ -43,7 +43,8 @@ RETRIED = ("create", "sandbox", "nodecapacity")
 class Metrics:
     """The metrics of one operator, in a separate registry so that two can share a process.
 
-    Known label values are initialised, so their series start at 0 instead of being absent.
+    Each label is declared with its known values, so that their series start at 0 instead of being absent. An empty
+    tuple declares a label whose values are not known in advance.
     """
 
     def __init__(self) -> None:
