@@ -49,24 +49,32 @@ async def dry_run(
     run_as = RunAs(sandbox.spec.run_as or state.settings.run_as)
     tries_root_first = sandbox.spec.may_fall_back_to_non_root and run_as is RunAs.ROOT
     is_non_root = False if tries_root_first else None
-    while (pod := build(run_as)) is not None:
-        try:
-            stored = await state.api.dry_run_pod(pod)
-        except ApiError as error:
-            if outcome_of(error) is Outcome.UNKNOWN:
-                raise
-            state.admission.learn_from_rejection(sandbox.namespace, error.message)
-            if not needs_non_root(sandbox, run_as, error):
-                rejection = None if error.already_exists else error
-                return DryRun(pod=None, error=rejection, is_non_root=is_non_root)
-            run_as = RunAs.NON_ROOT
-            is_non_root = True
-        else:
-            admitted = convert_pod(stored)
-            if asked is not None:
-                state.admission.learn_from_pod(asked, pod, stored, admitted)
-            return DryRun(pod=admitted, error=None, is_non_root=is_non_root)
-    return DryRun(pod=None, error=None, is_non_root=is_non_root)
+    pod, error = await _dry_run_once(state, sandbox, build(run_as), asked)
+    if error is not None and needs_non_root(sandbox, run_as, error):
+        is_non_root = True
+        pod, error = await _dry_run_once(state, sandbox, build(RunAs.NON_ROOT), asked)
+    if error is not None and error.already_exists:
+        error = None  # The API server notices a taken name only after admission has accepted the Pod.
+    return DryRun(pod, error, is_non_root)
+
+
+async def _dry_run_once(
+    state: State, sandbox: Sandbox, body: dict[str, Any] | None, asked: Requirements | None
+) -> tuple[PodFacts | None, ApiError | None]:
+    """Return the admitted Pod or the rejection. Both are None if there is no Pod to try."""
+    if body is None:
+        return None, None
+    try:
+        stored = await state.api.dry_run_pod(body)
+    except ApiError as error:
+        if outcome_of(error) is Outcome.UNKNOWN:
+            raise
+        state.admission.learn_from_rejection(sandbox.namespace, error.message)
+        return None, error
+    admitted = convert_pod(stored)
+    if asked is not None:
+        state.admission.learn_from_pod(asked, body, stored, admitted)
+    return admitted, None
 
 
 def is_admitted(state: State, hit: Hit) -> bool:
@@ -143,7 +151,8 @@ def _problem(admitted: Admitted, warm: Warm | None) -> str:
     if admitted.rejection or warm is None:
         return f"the API server would now reject its warm Pods: {admitted.rejection}"
     if admitted.identity is None:
-        is_same = admitted.is_non_root in {None, warm.is_non_root}
+        # The dry run returned no Pod, as when a quota is full. At most it has shown whether root is allowed.
+        is_same = admitted.is_non_root is None or admitted.is_non_root == warm.is_non_root
     else:
         is_same = admitted.identity == warm.identity
     if is_same:

@@ -37,9 +37,10 @@ class OpenRequest:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """Holds a placement decision until the status has it. As JSON it needs an eighth of the model's memory.
+    """Holds a placement decision, as JSON, until it is written to the Sandbox's status.
 
-    A burst holds thousands of decisions, and fragmented memory is not returned to the system.
+    JSON needs an eighth of the memory of a `Decision` object. That matters because a burst holds thousands of
+    decisions, and fragmented memory is not returned to the system.
     """
 
     number: int

@@ -1,4 +1,9 @@
-"""Asks node autoscalers for a node, and says when they will see no need for one."""
+"""Asks node autoscalers for a node, and says when they will see no need for one.
+
+An autoscaler judges by requests, so it sees room on a node that is full only by Sandberth's own rules. To show it such
+nodes, `nodes/fullnodes.py` labels a Pod on each, and unbound Pods get an anti-affinity to that label: the full-node
+term.
+"""
 
 from typing import Any
 
@@ -31,7 +36,7 @@ _OWN_RULES = frozenset(
 
 
 def needs_full_node_term(state: State, requirements: Requirements) -> bool:
-    """Return whether an unbound Pod needs the anti-affinity term that `with_full_node_term` adds.
+    """Return whether an unbound Pod needs the full-node term.
 
     Other Pods go without it, because a descheduler may later evict a Pod for violating it.
     """
@@ -47,7 +52,7 @@ def with_full_node_term(state: State, pod: dict[str, Any]) -> dict[str, Any]:
 
 
 async def learn_from_quota(state: State, pod: dict[str, Any]) -> None:
-    """Find out whether a quota has rejected a Pod only because its term against full nodes spans all namespaces.
+    """Find out whether a quota has rejected a Pod only because its full-node term spans all namespaces.
 
     The rejection does not name the quota's scope. The second dry run rules out that quota was freed meanwhile.
     """
@@ -88,16 +93,17 @@ def autoscaler_note(
     if _OWN_RULES.isdisjoint(choice.rejected):
         return ""
     requests = requirements.requests_at(parameters.overcommit_percent)
-    as_pod = Requirements(requests.size, requests, constraints=requirements.constraints)
+    as_autoscaler_sees_it = Requirements(requests.size, requests, constraints=requirements.constraints)
+    # Look for a node on which the autoscaler sees room, but which one of Sandberth's own rules rejects.
     for node in fleet.nodes.values():
-        if not fits_by_requests(node, as_pod):
+        if not fits_by_requests(node, as_autoscaler_sees_it):
             continue
         why = rejection(node, requirements, excluded, parameters, now_s)
         if why not in _OWN_RULES:
             continue
-        is_marked_full = why in FULL_BY_OWN_RULES and node.account.sandboxes + node.account.warm > 0
-        if avoids_full_nodes and is_marked_full:
-            continue
+        has_pod_to_label = node.account.sandboxes + node.account.warm > 0
+        if avoids_full_nodes and why in FULL_BY_OWN_RULES and has_pod_to_label:
+            continue  # The full-node term shows the autoscaler that this node is closed.
         return (
             f"; an autoscaler may add no node, because the Pod's requests fit on {node.facts.name} "
             f"and only Sandberth's rule {why} keeps it off"

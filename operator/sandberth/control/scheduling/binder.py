@@ -107,7 +107,9 @@ class Binder:
         try:
             await self._state.api.bind_pod(request.body)
         except ApiError as error:
-            if outcome_of(error) is Outcome.UNKNOWN and not error.conflict:
+            # `outcome_of` judges creates. For a binding, a conflict is definite too: the Pod is bound or deleted.
+            is_definite = error.conflict or outcome_of(error) is not Outcome.UNKNOWN
+            if not is_definite:
                 raise
             return error
         return None
@@ -124,9 +126,10 @@ class Binder:
         if outcome is Outcome.UNKNOWN:
             request.tries += 1
             raise Unanswered(error) from error
-        if outcome is Outcome.REJECTED and request.tries == 0 and isinstance(error, ApiError):
+        rejection = error if outcome is Outcome.REJECTED and isinstance(error, ApiError) else None
+        if rejection is not None and request.tries == 0:
             self._release(attempts, request)
-            raise Rejected(error) from error
+            raise Rejected(rejection) from error
         # Read the Pod, because either its name is already taken or an earlier, unanswered create request may have
         # succeeded.
         try:
@@ -136,10 +139,11 @@ class Binder:
         except SandberthError as read_error:
             request.tries += 1
             raise Unanswered(read_error) from read_error
-        if pod is None and outcome is Outcome.REJECTED and isinstance(error, ApiError):
-            self._release(attempts, request)
-            raise Rejected(error) from error
-        if pod is None:  # No Pod has the requested name, so the request to create the Pod can be repeated.
+        if pod is None:
+            if rejection is not None:
+                self._release(attempts, request)
+                raise Rejected(rejection) from error
+            # The name was taken, but is free again, so the create can be repeated.
             request.tries += 1
             raise Unanswered(error) from error
         if pod.controller_uid != uid:
@@ -156,9 +160,11 @@ class Binder:
         if pod.uid == request.binds_pod_uid and pod.unbound is not None:
             return pod
         if pod.attempt_id != request.attempt_id:
+            # Another attempt made this Pod, so neither the reservation nor the recorded decision applies to it.
             self._state.ledger.release(request.attempt_id)
-        if pod.attempt_id != request.attempt_id or pod.node_name != request.node_name:
             attempts.record = None
+        elif pod.node_name != request.node_name:
+            attempts.record = None  # The Pod is not on the node that the decision names.
         return self._record_pod(attempts, request, pod)
 
     def _record_pod(self, attempts: Attempts, request: OpenRequest, pod: PodFacts) -> PodFacts | None:

@@ -59,7 +59,7 @@ def placed_message(
     if chosen is None:
         return ""
     parts = [_main_reason(chosen, choice, parameters)]
-    if choice.preferred is False:
+    if _missed_preferred_node(choice):
         why = choice.preferred_rejection or "there is no such node"
         parts.append(f"the preferred node {requirements.preferred_node} was not eligible: {why}")
     if choice.spare:
@@ -75,6 +75,10 @@ def placed_message(
     if ignored:
         parts.append(f"not scored: {', '.join(ignored)}")
     return "; ".join(parts)
+
+
+def _missed_preferred_node(choice: NodeChoice) -> bool:
+    return choice.preferred is False  # It is None if the Sandbox prefers no node.
 
 
 def _main_reason(chosen: ScoredNode, choice: NodeChoice, parameters: Parameters) -> str:
@@ -97,7 +101,7 @@ def no_node_message(choice: NodeChoice, node_count: int, requirements: Requireme
     counts = sorted(choice.rejected.items(), key=lambda item: (-item[1], item[0]))  # The most frequent reason first.
     text = ", ".join(f"{count} {why}" for why, count in counts)
     message = f"0 of {node_count} nodes are eligible: {text}"
-    if choice.preferred is False and choice.preferred_rejection is None:
+    if _missed_preferred_node(choice) and choice.preferred_rejection is None:
         message += f"; the preferred node {requirements.preferred_node} does not exist"
     if Rejection.KEPT in choice.rejected:
         message += "; free room is kept for a Sandbox that is ahead of this one"

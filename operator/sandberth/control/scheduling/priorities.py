@@ -42,11 +42,14 @@ class Priorities:
         """Return whether kube-scheduler could evict other Pods for one of this class. Raises like `refresh`."""
         await self._read_if_outdated(name)
         if self.problem:
-            return bool(name)
+            return bool(name)  # The values are unknown, so assume that every named class can.
         self._recount_if_outdated()
         if name in self._never_preempting:
             return False
-        return self.value(name) > min(self._default, self._lowest_running_priority)
+        priority = self.value(name)
+        outranks_default = priority > self._default
+        outranks_a_running_pod = priority > self._lowest_running_priority
+        return outranks_default or outranks_a_running_pod
 
     def _recount_if_outdated(self) -> None:
         if self._state.now_s() - self._recounted_s >= _RECOUNT_SECONDS:

@@ -80,21 +80,26 @@ def _scopes_of(pod: PodFacts) -> dict[str, str]:
 def quota_victims(messages: Iterable[str], pods: Sequence[PodFacts]) -> list[PodFacts]:
     """Choose warm Pods to delete so that the Sandboxes with these quota errors fit. Skip those that never would."""
     usages = [_usage(pod) for pod in pods]
-    available: Counter[str] = sum(usages, Counter())
-    requested: Counter[str] = Counter()
-    needed: Counter[str] = Counter()
-    for message in messages:
-        wanted, free = _parse(message)
-        excess = Counter({name: requested[name] + amount - free[name] for name, amount in wanted.items()})
-        if excess <= available:
-            requested += wanted
-            needed |= excess  # The maximum for each resource.
+    to_free = _amounts_to_free(messages, freeable=sum(usages, Counter()))
     victims = []
     for pod, usage in zip(pods, usages, strict=True):
-        if needed & usage:  # The Pod uses a resource that is still needed.
+        if any(usage[name] > 0 for name in to_free):
             victims.append(pod)
-            needed -= usage
+            to_free -= usage  # This drops the resources of which enough is freed.
     return victims
+
+
+def _amounts_to_free(messages: Iterable[str], freeable: Counter[str]) -> Counter[str]:
+    """Return how much quota the Sandboxes lack together. Skip each one with which that would exceed `freeable`."""
+    requested_by_earlier: Counter[str] = Counter()
+    to_free: Counter[str] = Counter()
+    for message in messages:
+        requested, free = _parse(message)
+        lacking = {name: requested_by_earlier[name] + amount - free[name] for name, amount in requested.items()}
+        if all(amount <= freeable[name] for name, amount in lacking.items()):
+            requested_by_earlier += requested
+            to_free |= Counter(lacking)  # This keeps the maximum for each resource.
+    return to_free
 
 
 def _parse(message: str) -> tuple[Counter[str], Counter[str]]:

@@ -1,6 +1,6 @@
 """Chooses a warm Pod for a Sandbox, or says why there is none. This module reserves no Pod."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
 from sandberth.control.cache.cluster import State
@@ -102,20 +102,24 @@ def _shape(state: State, sandbox: Sandbox, cached: CachedPool) -> Shape | None:
 
 
 def _closest_shape(state: State, sandbox: Sandbox, cached: CachedPool) -> Shape | None:
-    """Return a Sandbox's shape. If it only idles, it takes the pool's idle command, from whichever release."""
+    """Return the shape by which to look for a Sandbox's warm Pod.
+
+    A Sandbox that only idles can use a Pod with any idle command, and that command differs between releases.
+    """
     if sandbox.spec.command not in IDLE_COMMANDS or cached.pool.spec.on_claim:
         return _shape(state, sandbox, cached)
-    in_template = cached.pool.spec.template.spec.command
+    # Begin with the command in the pool's template, because only the pool's older warm Pods can have another.
+    template_command = cached.pool.spec.template.spec.command
+    commands = [command for command in IDLE_COMMANDS if command == template_command]
+    commands += [command for command in IDLE_COMMANDS if command != template_command]
     shapes = []
-    # The command that keeps a Sandbox idle differs between releases, so look for a ready warm Pod with each version.
-    # Begin with the one in the pool's template, because only the pool's older warm Pods can have another.
-    for command in sorted(IDLE_COMMANDS, key=lambda command: command != in_template):
+    for command in commands:
         spec = sandbox.spec.model_copy(update={"command": command})
         shape = _shape(state, sandbox.model_copy(update={"spec": spec}), cached)
         if shape is None or state.warm.ready(cached.pool, shape.digest):
             return shape
         shapes.append(shape)
-    return shapes[0]
+    return shapes[0]  # No Pod is ready, so the miss is explained with the first command.
 
 
 def _find_in(
@@ -125,8 +129,9 @@ def _find_in(
     template = template_shape(state, cached)
     if shape is None or template is None:
         return Miss(cached, MissReason.UNSUPPORTED, "the pod template is invalid", distance=1000)
-    ready = state.warm.ready(cached.pool, shape.digest)
-    if not ready and shape.digest != template.digest and not _has_pod(state, cached, shape):
+    ready_by_node = state.warm.ready(cached.pool, shape.digest)
+    matches_pool = bool(ready_by_node) or shape.digest == template.digest or _has_pod(state, cached, shape)
+    if not matches_pool:
         return _miss_by_difference(cached, shape, template)
     if (unsupported := _unsupported(state, sandbox, cached)) is not None:
         return Miss(cached, MissReason.UNSUPPORTED, unsupported, distance=1)
@@ -138,17 +143,19 @@ def _find_in(
     def can_claim_on(node: Node) -> bool:
         return node.facts.uid not in excluded and admits_claim(node, requirements, parameters, now_s)
 
-    node_names = ready if preferred is None else ready.keys() & {preferred}
+    node_names: Collection[str] = ready_by_node
+    if preferred is not None:
+        node_names = {preferred} if preferred in ready_by_node else set()
     without_images = replace(requirements, images=())  # A warm Pod already has its images.
     request = state.request(without_images, offer=Offer(node_names, can_claim_on))
     choice = choose(request)
     if choice.chosen is None:
-        return Miss(cached, MissReason.NO_READY_POD, _no_ready_pod_detail(state, ready, requirements, now_s))
+        return Miss(cached, MissReason.NO_READY_POD, _no_ready_pod_detail(state, ready_by_node, requirements, now_s))
     node = choice.chosen.node
     if preferred is None and _is_cold_start_better(state, tier_of(node, request), requirements, excluded):
         return Miss(cached, MissReason.NO_READY_POD, "Pods were ready only on nodes that are used as a last resort")
     network = state.networks.network_for(sandbox)
-    oldest = min(ready[node.facts.name].values(), key=slot_of)
+    oldest = min(ready_by_node[node.facts.name].values(), key=slot_of)
     return Hit(cached, oldest, choice, node, shape.digest, network)
 
 
