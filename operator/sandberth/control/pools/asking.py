@@ -19,10 +19,11 @@ _MAX_CONCURRENT_WRITES = 32
 
 
 async def ask_for_nodes(state: State, template: Template, notes: PoolNotes, inventory: Inventory) -> None:
-    """Mark a pool's unbound Pods, and add more to `notes.creates`. Raises ApiError or Unreachable."""
+    """Mark a pool's unbound Pods as unschedulable, and add more to `notes.creates`. Raises ApiError or Unreachable."""
     delay_seconds = state.settings.scheduler_after_seconds
     now_s = state.now_s()
-    notes.lacks_nodes_since_s = min(notes.lacks_nodes_since_s, now_s)
+    if notes.lacks_nodes_since_s is None:
+        notes.lacks_nodes_since_s = now_s
     if delay_seconds is None or now_s - notes.lacks_nodes_since_s < delay_seconds:
         return
     if scheduler_features(template.pool.sandbox.spec):
@@ -44,7 +45,7 @@ async def ask_for_nodes(state: State, template: Template, notes: PoolNotes, inve
     for _ in range(_number_to_create(state, template, notes, inventory)):
         slot = template.next_slot(state, notes)
         notes.last_slot = slot
-        body = _build_unbound_pod(state, template, notes)
+        body = _build_unbound_pod(state, template, notes, slot)
         request = OpenRequest(slot, template.pool.attempt_id(slot), node_name="", body=body)
         notes.creates.append(Attempts(now_s, request))
 
@@ -59,9 +60,9 @@ def _number_to_create(state: State, template: Template, notes: PoolNotes, invent
     return min(lacking, allowance, batch_size)
 
 
-def _build_unbound_pod(state: State, template: Template, notes: PoolNotes) -> dict[str, Any]:
+def _build_unbound_pod(state: State, template: Template, notes: PoolNotes, slot: int) -> dict[str, Any]:
     node = _future_node(state, template)
-    pod = template.build(state, notes, node, state.flags.best_of_k_max_overcommit)
+    pod = template.build(state, notes, slot, node, state.flags.best_of_k_max_overcommit)
     pod = as_unbound(pod, template.digest)
     own_selector = pod["spec"].get("nodeSelector") or {}
     pod["spec"]["nodeSelector"] = {**node.labels, **own_selector}
@@ -96,8 +97,8 @@ def _launcher_architecture(state: State, constraints: Constraints) -> str:
 
 
 def _allows(constraints: Constraints, architecture: str) -> bool:
-    selected = dict(constraints.node_selector).get(ARCHITECTURE_LABEL, architecture)
-    if selected != architecture:
+    selected = dict(constraints.node_selector).get(ARCHITECTURE_LABEL)
+    if selected is not None and selected != architecture:
         return False
     if constraints.affinity is None:
         return True

@@ -3,7 +3,6 @@
 kube-scheduler's message gives only the kind of conflict, so the result is a guess. `conflicts.py` acts on it.
 """
 
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from math import inf
@@ -26,14 +25,14 @@ from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.podterms import anti_affinity_terms, spread_terms
 
 # These phrases of kube-scheduler's messages mean that other Pods are in the way, or use up volumes or devices.
-_NEIGHBOURS = re.compile("anti-affinity|topology spread")
+_NEIGHBOUR_PHRASES = ("anti-affinity", "topology spread")
 _FIELD_BY_SHORTAGE = {
     "ephemeral volume": "ephemeral",
     "max volume count": "volumes",
     "cannot allocate": "resourceClaims",
 }
 _EXCLUSIVE_VOLUME = "ReadWriteOncePod"
-_CONFLICT = re.compile("|".join([_NEIGHBOURS.pattern, *_FIELD_BY_SHORTAGE, _EXCLUSIVE_VOLUME]))
+_CONFLICT_PHRASES = (*_NEIGHBOUR_PHRASES, *_FIELD_BY_SHORTAGE.keys(), _EXCLUSIVE_VOLUME)
 
 
 class Blockers(NamedTuple):
@@ -53,19 +52,26 @@ class _Suspects:
     resource_users: list[PodFacts] = field(default_factory=list)  # Those that use a volume or device which it needs.
 
     def blocking(self, node: Node, max_resource_users: int) -> list[PodFacts]:
+        """Return the suspects in a node's topology domains, or else some of those that use a volume or device."""
         neighbours: list[PodFacts] = []
         for topology_key, pods_by_value in self.by_domain.items():
             value = node.facts.labels.get(topology_key, "")
             neighbours += pods_by_value.get(value, ())
         if neighbours:
             return neighbours
-        on_this_node_first = sorted(self.resource_users, key=lambda pod: pod.node_name != node.facts.name)
-        return on_this_node_first[:max_resource_users]
+        on_this_node = [pod for pod in self.resource_users if pod.node_name == node.facts.name]
+        elsewhere = [pod for pod in self.resource_users if pod.node_name != node.facts.name]
+        return (on_this_node + elsewhere)[:max_resource_users]
 
 
 def has_conflict(pod: PodFacts) -> bool:
     """Return whether kube-scheduler's message blames other Pods, for a reason other than capacity."""
-    return _CONFLICT.search(pod.unschedulable or "") is not None
+    return _message_mentions(pod, _CONFLICT_PHRASES)
+
+
+def _message_mentions(pod: PodFacts, phrases: tuple[str, ...]) -> bool:
+    message = pod.unschedulable or ""
+    return any(phrase in message for phrase in phrases)
 
 
 async def find_blockers(state: State, pod: PodFacts, tried_nodes: list[str]) -> Blockers | None:
@@ -143,7 +149,7 @@ def _template_spec(cached: CachedPool) -> Mapping[str, Any]:
 
 def _topology_keys(cached: CachedPool, pod: PodFacts, spec: Mapping[str, Any], labels: Mapping[str, str]) -> set[str]:
     """Return the topology keys of the rules, on either side, that keep a Pod apart from the Pods of a pool."""
-    if not _NEIGHBOURS.search(pod.unschedulable or ""):
+    if not _message_mentions(pod, _NEIGHBOUR_PHRASES):
         return set()
     pool = cached.pool
     pool_namespace = pool.metadata.namespace
@@ -179,5 +185,5 @@ def _shares_a_scarce_resource(cached: CachedPool, pod: PodFacts, spec: Mapping[s
         # If a Pod waits for an ephemeral volume, deleting warm Pods helps only by freeing quota for its
         # PersistentVolumeClaim. A quota covers one namespace, so ignore the pools of other namespaces.
         scarce_fields.discard("ephemeral")
-    template_fields = " ".join(scheduler_fields(template))
-    return any(name in template_fields for name in scarce_fields)
+    paths = scheduler_fields(template)  # For example "volumes[0].ephemeral".
+    return any(name in path for path in paths for name in scarce_fields)

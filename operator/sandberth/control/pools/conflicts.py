@@ -17,8 +17,8 @@ _SETTLE_SECONDS = 3.0  # A new Pod is often unschedulable for a moment, for exam
 _BIND_SECONDS = 20.0  # kube-scheduler retries a Pod within 10 s after another Pod has been deleted.
 # If a Pod was blocked only by the anti-affinity of a Pod that is now deleted, kube-scheduler 1.34 may not retry it for
 # over five minutes (kubernetes/kubernetes#134393). A Sandbox avoids that wait by replacing its Pod.
-_ONE_SIDED = "existing pods anti-affinity"
-_ONE_SIDED_BIND_SECONDS = 360.0
+_REPELLED_PHRASE = "existing pods anti-affinity"
+_REPELLED_BIND_SECONDS = 360.0
 _MAX_TRIES = 4
 _TRIES_FORGOTTEN_SECONDS = 600.0
 _MAX_PODS_PER_ROUND = 10
@@ -26,8 +26,8 @@ _MAX_PODS_PER_ROUND = 10
 
 @dataclass(slots=True)
 class _Stuck:
-    pod: PodFacts
-    due_s: float
+    pod: PodFacts  # It is unschedulable because of other Pods.
+    due_s: float  # When to look for its blockers next.
 
 
 class _Try(NamedTuple):
@@ -108,10 +108,11 @@ class Conflicts:
         pool_uids = {blocker.warm.pool_uid for blocker in blockers.pods if blocker.warm is not None}
         if key in self._pauses:
             pool_uids |= self._pauses[key].pool_uids
-        is_one_sided = _ONE_SIDED in (pod.unschedulable or "")
-        pause_seconds = _ONE_SIDED_BIND_SECONDS if is_one_sided else _BIND_SECONDS
+        is_repelled = _REPELLED_PHRASE in (pod.unschedulable or "")
+        pause_seconds = _REPELLED_BIND_SECONDS if is_repelled else _BIND_SECONDS
         self._pauses[key] = _Pause(pool_uids, now_s + pause_seconds)
-        if is_one_sided:
+        if is_repelled:
+            # This tells the Sandbox to replace its Pod as soon as the blockers are gone.
             deleted_uids = tuple(blocker.uid for blocker in blockers.pods)
             self._state.warm.cleared[key] = ClearedNode(blockers.node_name, pod.uid, deleted_uids)
 

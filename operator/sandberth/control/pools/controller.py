@@ -106,6 +106,7 @@ class PoolController:
             preemption.cancel()
 
     def _lane_of(self, uid: str) -> tuple[str, str]:
+        """Return a pool's lane and tenant in the work queue. All pools share one lane, which has no name."""
         pool = self._state.stores.pools.get(uid)
         namespace = "" if pool is None else pool.metadata.namespace
         return "", namespace
@@ -141,7 +142,7 @@ class PoolController:
             if notes is None or notes.backoff.reason != PlacedReason.QUOTA_EXCEEDED:
                 continue
             backoff = notes.backoff
-            backoff.rejections = 1
+            backoff.rejections = 1  # This restarts the backoff. At 0, the pool would send a whole batch of creates.
             backoff.retry_at_s = min(backoff.retry_at_s, self._state.now_s() + _QUOTA_RETRY_SECONDS)
             self._enqueue_soon(cached.pool.uid)
 
@@ -217,11 +218,13 @@ class PoolController:
             notes.start_over(pool.metadata.generation)
 
         # 1. Sort the Pods by state.
-        template = await self._load_template(cached)
-        if isinstance(template, Template):
+        template_or_problem = await self._load_template(cached)
+        template: Template | None = None
+        if isinstance(template_or_problem, Template):
+            template = template_or_problem
             inventory = take_inventory(state, pool, notes, template.digest, template.requirements)
         else:
-            notes.backoff.problem = Problem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template}")
+            notes.backoff.problem = Problem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template_or_problem}")
             self._discard_pods_of_invalid_template(cached)
             inventory = take_inventory(state, pool, notes, digest=None, requirements=None)
         cached.outdated = frozenset(pod.uid for pod in inventory.outdated)
@@ -230,14 +233,15 @@ class PoolController:
         # 2. Delete those that the pool cannot use.
         unwanted = inventory.failed + inventory.useless
         unwanted += inventory.take_surplus()
-        unwanted += _take_blocking(notes, inventory)
-        if isinstance(template, Template):
+        unwanted += _take_to_make_room(notes, inventory)
+        if template is not None:
             unwanted += self._refill.take_misplaced(template, notes, inventory)
         await self._delete(notes, unwanted)
 
         # 3. Create the missing ones.
-        if isinstance(template, Template):
+        if template is not None:
             await self._refill.fill(template, notes, inventory)
+            # A starting Pod or the end of a backoff queues the pool again. Without either, it must queue itself.
             if inventory.missing and not inventory.starting and notes.backoff.retry_at_s <= state.now_s():
                 self._enqueue_soon(pool.uid)
 
@@ -306,10 +310,12 @@ class PoolController:
         """Delete the Pods of a deleted pool. The garbage collector does not if the CRD is deleted too."""
         warm = self._state.warm
         pods = [pod for pod in warm.by_pool.get(uid, {}).values() if not pod.deleting]
-        was_cached = notes.generation != 0
+        was_cached = notes.generation != 0  # `_maintain` notes the generation of every pool that it sees.
         if pods and (was_cached or await self._confirm_deleted(pods[0])):
             await self._delete(notes, (pod for pod in pods if not warm.is_held(pod.uid)))
-        elif not notes.creates:
+            return
+        # No Pod is left, or the pool is so new that the cache lacks it. Only unanswered creates still need the notes.
+        if not notes.creates:
             del self._notes[uid]
             self._templates.pop(uid, None)
 
@@ -337,23 +343,23 @@ def _first_failure(inventory: Inventory) -> str:
     return problem or "it was not ready within lifetime.startDeadlineSeconds"
 
 
-def _take_blocking(notes: PoolNotes, inventory: Inventory) -> list[PodFacts]:
+def _take_to_make_room(notes: PoolNotes, inventory: Inventory) -> list[PodFacts]:
     """Take Pods to delete early, to make room for their replacements. Give up if that has not helped."""
     reason = notes.backoff.reason
     if reason not in _NO_CAPACITY:
         return []
     if inventory.starting or inventory.terminating or inventory.useless:
         return []  # First wait until these Pods are ready or gone.
-    blocking = [pod for pod in inventory.outdated if pod.uid in inventory.blocking]
+    candidates = [pod for pod in inventory.outdated if pod.uid in inventory.outdated_on_usable_nodes]
     if reason == PlacedReason.QUOTA_EXCEEDED:
-        blocking += inventory.unclaimable
-    taken = blocking[: inventory.surge]
+        candidates += inventory.unclaimable
+    taken = candidates[: inventory.surge]
     max_deleted = max(2 * inventory.surge, inventory.wanted // 2)
-    if not taken or notes.deleted_blocking >= max_deleted:
+    if not taken or notes.deleted_for_room >= max_deleted:
         return []
     uids = {pod.uid for pod in taken}
     inventory.outdated = [pod for pod in inventory.outdated if pod.uid not in uids]
     inventory.unclaimable = [pod for pod in inventory.unclaimable if pod.uid not in uids]
-    notes.deleted_blocking += len(taken)
+    notes.deleted_for_room += len(taken)
     notes.backoff.problem = None
     return taken

@@ -36,7 +36,7 @@ class Inventory:
     useless: list[PodFacts] = field(default_factory=list)
     terminating: int = 0
     # The UIDs of outdated warm Pods on nodes that the current template can use. Deleting them may make room there.
-    blocking: set[str] = field(default_factory=set)
+    outdated_on_usable_nodes: set[str] = field(default_factory=set)
 
     @property
     def surge(self) -> int:
@@ -62,8 +62,9 @@ class Inventory:
 
     def take_surplus(self) -> list[PodFacts]:
         """Remove and return the Pods beyond the wanted number. An outdated Pod stays until its replacement is ready."""
-        surplus = self.unbound[self.missing :]
-        self.unbound = self.unbound[: self.missing]
+        unbound_to_keep = self.missing
+        surplus = self.unbound[unbound_to_keep:]
+        self.unbound = self.unbound[:unbound_to_keep]
         lacking = max(0, self.wanted - len(self.ready))
         surplus += _take_oldest(self.starting, keep=lacking)
         surplus += _take_oldest(self.outdated, keep=lacking)
@@ -100,7 +101,9 @@ def take_inventory(
     _take_stuck(inventory, notes)
     if requirements is not None:
         _take_unclaimable(state, inventory, notes, requirements)
-    inventory.blocking = {pod.uid for pod in inventory.outdated if _has_usable_node(state, pod, requirements)}
+    inventory.outdated_on_usable_nodes = {
+        pod.uid for pod in inventory.outdated if _has_usable_node(state, pod, requirements)
+    }
     return inventory
 
 
@@ -111,8 +114,9 @@ def _update_timestamps(state: State, notes: PoolNotes, pods: list[PodFacts], now
         if noted_s := notes.ready_s.get(pod.uid):
             ready_s[pod.uid] = noted_s
         elif pod.uid in notes.created_s:
-            ready_s[pod.uid] = now_s
+            ready_s[pod.uid] = now_s  # It has become ready since the last reconcile.
         else:
+            # It was ready when this leader first saw it, so its creation is the best guess.
             ready_s[pod.uid] = _estimate_created_s(state, pod)
     notes.ready_s = ready_s
 
@@ -136,7 +140,8 @@ def _group_by_state(
     max_age_seconds = pool.spec.max_age_seconds
     for pod in pods:
         is_current = pod.warm is not None and pod.warm.digest == digest
-        is_after_restart = pod.warm is not None and pod.warm.restarted_at == pool.restarted_at
+        # A user restarts a pool by changing an annotation, as `kubectl rollout restart` does.
+        needs_restart = pod.warm is None or pod.warm.restarted_at != pool.restarted_at
         is_discarded = pod.uid in state.warm.discarded
         waits_for_node = pod.unbound is not None and bool(pod.attempt_id)
         # The Pod of an earlier template need not meet the requirements of the current one.
@@ -146,12 +151,13 @@ def _group_by_state(
         if is_discarded:
             group = inventory.useless
         elif waits_for_node and is_current:
-            group = inventory.unbound if is_after_restart else inventory.useless
+            group = inventory.useless if needs_restart else inventory.unbound
         elif not _has_usable_node(state, pod, node_requirements):
             group = inventory.useless
         elif is_ready(pod):
-            is_fresh = is_current and is_after_restart and now_s - notes.ready_s[pod.uid] < max_age_seconds
-            group = inventory.ready if is_fresh else inventory.outdated
+            is_too_old = now_s - notes.ready_s[pod.uid] >= max_age_seconds
+            is_outdated = is_too_old or needs_restart or not is_current
+            group = inventory.outdated if is_outdated else inventory.ready
         elif not is_current:
             group = inventory.useless
         elif pod.terminal or pod.ended or age_seconds > _deadline_seconds(state, pool, pod):
@@ -206,6 +212,7 @@ def problem_of(pod: PodFacts) -> str:
 
 def _estimate_created_s(state: State, pod: PodFacts) -> float:
     """Estimate the creation time of a Pod that an earlier leader created, on this process's monotonic clock."""
+    # A Pod that is not ready counts as new, so that a difference between clocks cannot make it miss its start deadline.
     created = moment(pod.created_at) if is_ready(pod) else None
     now_s = state.now_s()
     if created is None:

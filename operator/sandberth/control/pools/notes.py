@@ -54,10 +54,13 @@ class PoolBackoff:
         rejected = [pod for pod in failed if _is_rejected_by_node(pod)]
         self._avoided_until_s |= {pod.node_uid: now_s + _AVOID_NODE_SECONDS for pod in rejected}
         blames_template = len(rejected) < len(failed) or len(self._avoided_until_s) > _MAX_REJECTING_NODES
-        if blames_template and self.retry_at_s <= now_s:
-            if self._pod_failures:
-                self.retry_at_s = now_s + pause_seconds(self._pod_failures, rng)
-            self._pod_failures += 1
+        is_backing_off = now_s < self.retry_at_s
+        if not blames_template or is_backing_off:
+            return
+        has_failed_before = self._pod_failures > 0
+        if has_failed_before:
+            self.retry_at_s = now_s + pause_seconds(self._pod_failures, rng)
+        self._pod_failures += 1
 
     def refresh_avoided_nodes(self, now_s: float) -> set[str]:
         """Drop expired node exclusions, and return the UIDs of the nodes that the pool still avoids."""
@@ -87,13 +90,13 @@ class PoolNotes:
     # The resourceVersion at which each warm Pod was deleted, kept so that the same delete is not sent twice.
     deleted: dict[str, int] = field(default_factory=dict)
     # How many outdated warm Pods the pool has deleted to make room. The count restarts when the pool creates a Pod.
-    deleted_blocking: int = 0
+    deleted_for_room: int = 0
     stuck_replacements: int = 0  # How often stuck Pods were replaced since the pool last had a ready one.
     # After Pod Security has rejected a root Pod of the pool, the pool creates non-root Pods until this time.
     non_root_until_s: float = -inf
-    lacks_nodes_since_s: float = inf
+    lacks_nodes_since_s: float | None = None
     avoids_full_nodes: bool = False  # Whether its unbound Pods get an anti-affinity to full nodes.
-    left_spare_nodes_s: float = -inf  # When Pods were last taken off spare nodes.
+    spare_nodes_drained_s: float = -inf  # When Pods were last taken off spare nodes.
     launcher_checked_s: float = -inf
     status_written_s: float = -inf
     errors: int = 0  # Counts the pool's consecutive failed reconciles.
@@ -102,6 +105,6 @@ class PoolNotes:
         """End the backoff, because the spec has changed."""
         self.generation = generation
         self.backoff = PoolBackoff()
-        self.deleted_blocking = 0
+        self.deleted_for_room = 0
         self.stuck_replacements = 0
         self.non_root_until_s = -inf

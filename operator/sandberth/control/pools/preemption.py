@@ -64,8 +64,16 @@ class _Unschedulable:
     pod: PodFacts
     # The unschedulable Pod's resources and constraints, or None until it has been read from the API server.
     demand: Demand | None = None
-    has_room_since_s: float = inf
+    has_room_since_s: float | None = None
     ignored_until_s: float = 0.0
+
+    def note_room(self, now_s: float) -> None:
+        """Note that a node has room for the Pod, and ignore it for a while if that has not helped."""
+        if self.has_room_since_s is None:
+            self.has_room_since_s = now_s
+        elif now_s - self.has_room_since_s > _BIND_SECONDS:
+            self.has_room_since_s = None
+            self.ignored_until_s = now_s + _IGNORE_SECONDS
 
 
 class Preemption:
@@ -117,6 +125,7 @@ class Preemption:
         if not state.warm.pools and not state.warm.pods:
             self.kept = set()
             return 0.0
+        # If too many Pods wait, the round takes the newest ones. Among these, the oldest gets room first.
         newest_first = reversed(self._unschedulable.values())
         due = (each for each in newest_first if each.ignored_until_s <= state.now_s())
         waiting = list(islice(due, _MAX_DEMANDS_PER_ROUND))
@@ -163,21 +172,21 @@ class Preemption:
         priority = pod.priority if pod.owner_uid is None else inf  # A Sandbox's Pod outranks every warm Pod.
         waiting.demand = Demand(requirements, by_scheduler=True, on_every_node=depends_on_pods, priority=priority)
 
-    def _plan_for_capacity(self, pods: list[_Unschedulable]) -> list[str]:
+    def _plan_for_capacity(self, newest_first: list[_Unschedulable]) -> list[str]:
         state = self._state
         now_s = state.now_s()
         plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of, now_s=now_s)
         for demand in self._sandboxes.demands_without_node()[-_MAX_DEMANDS_PER_ROUND:]:
             plan.add(demand)
-        for each in reversed(pods):
+        for each in reversed(newest_first):
             is_still_waiting = each.pod.uid in self._unschedulable
-            if is_still_waiting and each.demand is not None and plan.add(each.demand):
-                each.has_room_since_s = min(each.has_room_since_s, now_s)
+            has_room = False
+            if is_still_waiting and each.demand is not None:
+                has_room = plan.add(each.demand)
+            if has_room:
+                each.note_room(now_s)
             else:
-                each.has_room_since_s = inf
-            if now_s - each.has_room_since_s > _BIND_SECONDS:
-                each.has_room_since_s = inf
-                each.ignored_until_s = now_s + _IGNORE_SECONDS
+                each.has_room_since_s = None
         self.kept = plan.kept
         return plan.victims
 

@@ -49,7 +49,7 @@ class QuotaPreemption:
 
     def __init__(self, state: State, quota_rejections: Callable[[str, float], Iterator[tuple[str, str]]]) -> None:
         self._state = state
-        self._over_quota = quota_rejections
+        self._quota_rejections = quota_rejections
         self._freed_s: dict[str, float] = {}  # By namespace.
         self._quotas: dict[tuple[str, str], _CachedQuota] = {}  # By namespace and name.
         self._tries: dict[str, _Tries] = {}  # By the Sandbox's UID.
@@ -84,10 +84,12 @@ class QuotaPreemption:
 
     def _due_errors(self, namespace: str, now_s: float) -> dict[str, str]:
         """Return the quota errors that justify a deletion now, by the Sandbox's UID."""
-        since_s = self._freed_s.get(namespace, now_s - _RECENT_SECONDS) + _LAG_SECONDS
+        # An error counts only if it is recent, and the quota already reflected the last deletion.
+        freed_s = self._freed_s.get(namespace, now_s - _RECENT_SECONDS)
+        since_s = freed_s + _LAG_SECONDS
         due = (
             (uid, message)
-            for uid, message in self._over_quota(namespace, since_s)
+            for uid, message in self._quota_rejections(namespace, since_s)
             if self._tries.get(uid, _NO_TRIES).may_try_again(message, now_s)
         )
         return dict(islice(due, _MAX_SANDBOXES_PER_ROUND))

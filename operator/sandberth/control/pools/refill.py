@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from dataclasses import replace
-from math import inf
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.pools import sparenodes
@@ -23,6 +22,7 @@ from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.request import Request
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.retries import Outcome, outcome_of, pause_after
 from sandberth.kube.names import PlacedReason, PoolReason
@@ -63,8 +63,9 @@ class Refill:
         if pool.spec.on_claim and (inventory.missing or inventory.starting):
             await self._ensure_launcher(pool, notes)
         if not inventory.missing:
-            notes.lacks_nodes_since_s = inf
-        if notes.backoff.problem is not None or not inventory.missing:
+            notes.lacks_nodes_since_s = None
+        lacks_launcher = notes.backoff.problem is not None  # `_ensure_launcher` records its failure there.
+        if lacks_launcher or not inventory.missing:
             return
         if inventory.unbound and not await self._state.unbound.is_permitted():
             for pod in inventory.unbound:
@@ -84,7 +85,9 @@ class Refill:
         if failed_choice is not None:
             problem = self._no_node_problem(template, failed_choice)
             self._wait(notes, problem)
-            if problem is not _GIVING_WAY and Rejection.STARTING not in failed_choice.rejected:
+            # A node that is only busy starting other Pods will soon take more, so no new one is needed.
+            may_get_node_soon = Rejection.STARTING in failed_choice.rejected
+            if problem is not _GIVING_WAY and not may_get_node_soon:
                 await ask_for_nodes(self._state, template, notes, inventory)
         await self.send(pool.uid, notes)
 
@@ -96,6 +99,7 @@ class Refill:
         if not errors:
             notes.backoff.rejections = 0
         elif "violates PodSecurity" in str(errors[0]) and notes.non_root_until_s <= self._state.now_s():
+            # Try again at once as non-root, and back off only if that is rejected too.
             notes.non_root_until_s = self._state.now_s() + RECHECK_SECONDS
         else:
             self._back_off(notes, errors[0])
@@ -120,9 +124,10 @@ class Refill:
         if pod is None or pod.unbound is not None:
             return None
         if not pod.node_name and not pod.deleting:
+            # It has no node, yet does not wait for the operator's binding, so admission gave it another scheduler.
             self._wait(notes, _SCHEDULER_CHANGED, _SCHEDULER_CHANGED_RETRY_SECONDS)
         else:
-            notes.deleted_blocking = 0
+            notes.deleted_for_room = 0
             notes.created_s[pod.uid] = self._state.now_s()
         return None
 
@@ -157,17 +162,18 @@ class Refill:
             # Admission may allow more nodes, but a pool keeps its Pods only on those that its template allows.
             unusable |= {uid for uid, node in state.fleet.nodes.items() if not admits(node, requirements)}
         create_count = min(batch_size - len(to_bind), inventory.missing - len(inventory.unbound))
-        to_create = [None] * create_count  # None stands for a Pod that does not exist yet.
 
-        for pod in [*to_bind, *to_create]:
-            slot = template.next_slot(state, notes) if pod is None else slot_of(pod)
-            pod_requirements = requirements if pod is None else as_admitted(requirements, pod)
+        for index in range(len(to_bind) + max(0, create_count)):
+            if index < len(to_bind):
+                pod = to_bind[index]
+                slot = slot_of(pod)
+                pod_requirements = as_admitted(requirements, pod)
+            else:
+                pod = None
+                slot = template.next_slot(state, notes)
+                pod_requirements = requirements
             throttled = self._throttled_nodes(starting_by_node, pod_requirements)
-            request = state.request(pod_requirements, frozenset(unusable | throttled | self._preemption.kept))
-            choice = choose(request)
-            while choice.chosen and self._preemption.keep_from_pool(pod_requirements, choice.chosen.node):
-                request = replace(request, kept=request.kept | {choice.chosen.node.facts.uid})
-                choice = choose(request)
+            request, choice = self._choose_node(pod_requirements, excluded=unusable | throttled)
             if choice.chosen is None:
                 if throttled or notes.creates:
                     return None  # A throttled node will take it later, or another Pod has got a node.
@@ -180,6 +186,15 @@ class Refill:
             starting_by_node[node.facts.uid] += 1
             notes.creates.append(self._build_request(template, notes, node, slot, pod))
         return None
+
+    def _choose_node(self, requirements: Requirements, excluded: set[str]) -> tuple[Request, NodeChoice]:
+        """Choose a node whose room no waiting Sandbox or Pod needs. Also return the request, for the reservation."""
+        request = self._state.request(requirements, frozenset(excluded | self._preemption.kept))
+        choice = choose(request)
+        while choice.chosen and self._preemption.keep_from_pool(requirements, choice.chosen.node):
+            request = replace(request, kept=request.kept | {choice.chosen.node.facts.uid})
+            choice = choose(request)
+        return request, choice
 
     def _throttled_nodes(self, starting_by_node: Counter[str], requirements: Requirements) -> set[str]:
         """Return the UIDs of the nodes that get no Pod of the pool until some of its Pods have started."""
@@ -223,7 +238,7 @@ class Refill:
         state = self._state
         if pod is None:
             percent = node.overcommit_percent(state.flags.best_of_k_max_overcommit)
-            body = template.build(state, notes, node.facts, percent)
+            body = template.build(state, notes, slot, node.facts, percent)
             pod_uid = ""
         else:
             body = binding(pod, node.facts)

@@ -28,7 +28,7 @@ def take_pods(
 ) -> list[PodFacts]:
     """Remove and return a few ready Pods to replace, if the pool can afford it. It cannot use `unusable` nodes."""
     now_s = state.now_s()
-    if now_s - notes.left_spare_nodes_s < _BETWEEN_BATCHES_SECONDS:
+    if now_s - notes.spare_nodes_drained_s < _BETWEEN_BATCHES_SECONDS:
         return []
     new_pods = inventory.missing + inventory.surge
     needed = needed_nodes(state.fleet, requirements, state.flags.parameters, now_s, count=new_pods)
@@ -42,5 +42,5 @@ def take_pods(
     choice = choose(state.request(requirements, unusable))
     if choice.chosen is None or choice.spare or choice.preferred:
         return []  # A replacement would get no node, a spare one, or the one that the template prefers.
-    notes.left_spare_nodes_s = now_s
+    notes.spare_nodes_drained_s = now_s
     return inventory.take_ready(due[: inventory.surge])

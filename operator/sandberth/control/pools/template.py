@@ -25,15 +25,16 @@ class Template:
             slot += 1
         return slot
 
-    def build(self, state: State, notes: PoolNotes, node: NodeFacts, overcommit_percent: int) -> dict[str, Any]:
-        """Return the Pod for `notes.last_slot`."""
+    def build(
+        self, state: State, notes: PoolNotes, slot: int, node: NodeFacts, overcommit_percent: int
+    ) -> dict[str, Any]:
         spec = self.pool.spec.template.spec
         run_as = RunAs(spec.run_as or state.settings.run_as)
         if run_as is RunAs.ROOT and spec.may_fall_back_to_non_root and state.now_s() < notes.non_root_until_s:
             run_as = RunAs.NON_ROOT
         return build_warm_pod(
             self.pool,
-            notes.last_slot,
+            slot,
             self.requirements,
             digest=self.digest,
             node=node,
