@@ -3,8 +3,9 @@
 A namespace gets policies when its first closed Pod is about to start, and keeps them until it is deleted. Each policy
 has its own watch by name, so the operator needs neither permission nor memory for other policies.
 
-The cluster's address families are those of its Pods, so no running Sandbox can lose one that it has. Only the leader
-collects them, which makes the result independent of what a replica saw while it was on standby.
+The policy for `Internet` allows IPv4, IPv6 or both. These families are learned from the addresses of the cluster's
+Pods, so it always allows those that a running Sandbox uses. Only the leader collects them, which makes the result
+independent of what a replica saw while it was on standby.
 
 The permissions are optional, because the RBAC of an earlier version lacks them. Closed Sandboxes then wait.
 """
@@ -92,7 +93,8 @@ class NetworkController:
         for informer in self._informers:
             await self._read_first(informer)
         if self._forbidden_message:
-            LOG.warning("Closed Sandboxes wait, and minimums of namespaces may be unknown: %s", self._read_problem())
+            problem = self._read_problem()
+            LOG.warning("Closed Sandboxes wait, and the minimum network of each namespace may be unknown: %s", problem)
 
     async def watch(self) -> None:
         """Keep the cache current until cancelled. Raises WentBack."""

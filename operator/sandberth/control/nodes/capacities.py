@@ -103,12 +103,12 @@ class Capacities:
         view = view_of(node, state.flags.mode, now_s)
         if capacity.status.view == view and capacity.status.conditions == conditions:
             return False
+        view_patch = {
+            "failingStarts": None,  # If the view has none, this null makes the merge patch remove the stored value.
+            **view.to_api(),
+        }
         patch: dict[str, Any] = {
-            "status": {
-                # A merge patch removes a field only if it is null, so that is the default.
-                "view": {"failingStarts": None} | view.to_api(),
-                "conditions": [condition.to_api() for condition in conditions],
-            }
+            "status": {"view": view_patch, "conditions": [condition.to_api() for condition in conditions]}
         }
         try:
             patched = await state.api.patch_capacity_status(name, patch, int(capacity.resource_version))

@@ -77,16 +77,16 @@ class FullNodes:
 
     def _pods_to_label(self, node: Node, confined: set[str]) -> list[PodFacts]:
         """Return one of the node's Pods from each confined namespace, or else one from any namespace."""
-        candidates = self._our_pods_on(node)
-        # The best comes last: a Pod that already has the label, and otherwise a Sandbox's rather than a warm one.
-        candidates.sort(key=lambda pod: (pod.marks_full_node, pod.warm is None))
-        by_namespace: dict[str, list[PodFacts]] = {}
-        for pod in candidates:
+        best_last = sorted(self._our_pods_on(node), key=_suitability)
+        if not best_last:
+            return []
+        by_confined_namespace: dict[str, list[PodFacts]] = {}
+        for pod in best_last:
             if pod.namespace in confined:
-                by_namespace.setdefault(pod.namespace, []).append(pod)
-        if by_namespace:
-            return [pods[-1] for pods in by_namespace.values()]
-        return [candidates[-1]] if candidates else []
+                by_confined_namespace.setdefault(pod.namespace, []).append(pod)
+        if by_confined_namespace:
+            return [pods[-1] for pods in by_confined_namespace.values()]
+        return [best_last[-1]]
 
     def _our_pods_on(self, node: Node) -> list[PodFacts]:
         pods = []
@@ -122,3 +122,9 @@ class FullNodes:
         if new.unbound is not None and new.unbound.asks_for_node and new.full_node_term is not None:
             requirements = Requirements(new.nominal, new.requests, namespace=new.namespace)
             self._waiting[new.uid] = as_admitted(requirements, new)
+
+
+def _suitability(pod: PodFacts) -> tuple[bool, bool]:
+    """Rank a Pod that already has the label highest, and then a Sandbox's Pod above a warm one."""
+    belongs_to_sandbox = pod.warm is None
+    return pod.marks_full_node, belongs_to_sandbox

@@ -8,7 +8,6 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
-from math import inf
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import Capacities
@@ -38,8 +37,8 @@ class NodeStatusWriter:
         self._backlog = backlog
         self._changed: set[str] = set()
         self._load_changed: dict[str, None] = {}  # An ordered set of the nodes whose load has changed, newest last.
-        # When the latest Pods were added or removed. The oldest of these times tells whether there is a burst.
-        self._pod_changes_s = deque([-inf], maxlen=_BURST_PODS + 1)
+        # When the latest Pods were added or removed, oldest first. It holds just enough of them to make a burst.
+        self._pod_changes_s: deque[float] = deque(maxlen=_BURST_PODS + 1)
         self._no_backlog_at_s = state.now_s()
         self._tick_in_round = 0
 
@@ -68,8 +67,7 @@ class NodeStatusWriter:
         for start in range(0, len(due), _MAX_CONCURRENT_WRITES):
             batch = due[start : start + _MAX_CONCURRENT_WRITES]
             await asyncio.gather(*map(self._write, batch))
-        is_burst = now_s - self._pod_changes_s[0] < _BURST_SECONDS
-        if is_burst:
+        if self._is_burst(now_s):
             return
         writes = 0
         for uid in reversed(list(self._load_changed)):
@@ -78,6 +76,12 @@ class NodeStatusWriter:
             if writes == _MAX_LOAD_WRITES_PER_TICK:
                 return
 
+    def _is_burst(self, now_s: float) -> bool:
+        if len(self._pod_changes_s) <= _BURST_PODS:
+            return False
+        oldest_s = self._pod_changes_s[0]
+        return now_s - oldest_s < _BURST_SECONDS
+
     def _advance_round(self, now_s: float) -> list[str]:
         """Return the UIDs of the nodes whose turn it is. A round visits every node once."""
         if self._backlog() < _PAUSE_AT_BACKLOG:
@@ -85,7 +89,9 @@ class NodeStatusWriter:
         elif now_s - self._no_backlog_at_s < _MAX_PAUSE_SECONDS:
             return []
         self._tick_in_round = (self._tick_in_round + 1) % _TICKS_PER_ROUND
-        return list(self._state.fleet.nodes)[self._tick_in_round :: _TICKS_PER_ROUND]
+        uids = list(self._state.fleet.nodes)
+        # The nodes are dealt out to the ticks in turn, so each tick gets an equal share.
+        return uids[self._tick_in_round :: _TICKS_PER_ROUND]
 
     async def _write(self, uid: str) -> bool:
         """Write one node's status if it has changed, and return whether a request was sent."""

@@ -23,6 +23,7 @@ LOG = logging.getLogger(__name__)
 _SETUP_FAILED = "FailedCreatePodSandBox"
 _ABOUT_NETWORK = re.compile("network|address", re.IGNORECASE)  # Otherwise the container runtime has failed.
 _FIRST_CHECK_SECONDS = 3.0
+_WAIT_TO_INTERVAL_RATIO = 3  # A Pod that has waited for 30 s is checked again after 10 s.
 _MAX_CHECK_INTERVAL_SECONDS = 300.0
 _ROUND_SECONDS = 1.0
 _PAUSE_FACTOR = 9  # The pause after a round of lists, as a multiple of its duration.
@@ -62,7 +63,7 @@ class StuckPods:
                 continue
             by_namespace.setdefault(pod.namespace, []).append(pod)
             waited_seconds = now_s - wait.since_s
-            pause = min(waited_seconds / 3, _MAX_CHECK_INTERVAL_SECONDS)
+            pause = min(waited_seconds / _WAIT_TO_INTERVAL_RATIO, _MAX_CHECK_INTERVAL_SECONDS)
             self._waits[uid] = wait._replace(check_at_s=now_s + pause)
         for namespace, pods in by_namespace.items():
             try:
@@ -78,9 +79,10 @@ class StuckPods:
         failed = [pod for pod in pods if pod.uid in failures]
         if not failed:
             return
-        # A kubelet pulls only for a Pod that it has set up, so then a retry has succeeded.
+        # A kubelet pulls images only after it has set a Pod up, so a pull means that its retry has succeeded.
         pulling = await self._state.api.list_pod_events(namespace, "Pulling")
-        # A Pod is often replaced before the kubelet's retry. A broken plugin then fails again, when it is torn down.
+        # A Pod is often deleted before the kubelet retries. A broken network plugin also fails to tear it down, and
+        # that counts as the second failure.
         failed_teardowns = {}
         if any(pod.deleting for pod in failed):
             failed_teardowns = await self._state.api.list_pod_events(namespace, "FailedKillPod")
