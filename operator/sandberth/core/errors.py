@@ -15,8 +15,8 @@ Errors that only pass between modules are defined beside the code that raises th
 
 from typing import Any, SupportsIndex
 
-# Pickling must copy these fields explicitly, because OSError keeps them outside `__dict__`. OSError's own descriptors
-# reach them even if a subclass overrides a field.
+# OSError keeps these fields outside `__dict__`, so pickling must copy them explicitly. A subclass may override one, so
+# `getattr` and `setattr` would not do. This maps each name to OSError's own descriptor, which reaches the real field.
 _OS_FIELDS = {name: vars(OSError)[name] for name in ("errno", "strerror", "filename", "filename2")}
 
 

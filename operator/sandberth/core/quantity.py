@@ -14,7 +14,7 @@ _MAX_EXPONENT: Final = 64
 _GRAMMAR = re.compile(
     r"(?P<sign>[+-]?)(?P<whole>[0-9]*)(?:\.(?P<fraction>[0-9]*))?(?:[eE](?P<exponent>[+-]?[0-9]+)|(?P<suffix>[A-Za-z]*))"
 )
-_SIZE = re.compile(r"([0-9.]+)\s*([kmgt]?)(i?b?)", re.IGNORECASE)
+_SIZE = re.compile(r"(?P<number>[0-9.]+)\s*(?P<letter>[kmgt]?)(?P<ending>i?b?)", re.IGNORECASE)
 _DECIMAL: Final = {"n": -9, "u": -6, "m": -3, "": 0, "k": 3, "M": 6, "G": 9, "T": 12, "P": 15, "E": 18}
 _BINARY: Final = {"Ki": 1, "Mi": 2, "Gi": 3, "Ti": 4, "Pi": 5, "Ei": 6}
 _DECIMAL_SUFFIXES: Final = ("", "k", "M", "G", "T", "P", "E")
@@ -45,11 +45,11 @@ def size_quantity(text: str) -> str:
     size = _SIZE.fullmatch(text.strip())
     if size is None:
         return text.strip()
-    number, unit, rest = size.groups()
-    if not unit:
+    number, letter, ending = size.groups()  # For "512MiB", these are "512", "M" and "iB".
+    if not letter:
         return number
-    is_decimal = unit + rest in {"M", "G", "T"}
-    suffix = unit if is_decimal else f"{unit.upper()}i"
+    is_decimal = letter in {"M", "G", "T"} and not ending
+    suffix = letter if is_decimal else f"{letter.upper()}i"
     return number + suffix
 
 

@@ -153,7 +153,7 @@ class RequestSums:
 
 @dataclass(slots=True)
 class ScoreSums:
-    """Adds up what the score takes from the accounted CPU (idle warm Pods), and what it adds (padding)."""
+    """Adds up the score's two corrections to a node's load: it subtracts idle warm Pods, and adds padding."""
 
     warm_cpu: int = 0
     warm_memory: int = 0
@@ -201,8 +201,8 @@ class Measurement(NamedTuple):
     """Holds the last usage that a node has reported, and what `usage.py` has concluded from it."""
 
     used: Resources = ZERO
-    fresh_until_s: float = -inf
-    counts_until_s: float = -inf
+    fresh_until_s: float = -inf  # After this time, nodes with a fresh measurement are preferred.
+    counts_until_s: float = -inf  # After this time, estimates ignore the measurement.
     active_cpu: int = 0  # What the node held then, without warm Pods.
     cpu_share: float = 0.0
     sandbox_memory: Mapping[str, int] = MappingProxyType({})  # By attempt ID.
@@ -216,14 +216,15 @@ class LastReport:
 
     report: Report | None = None
     seen_at_s: float = 0.0
-    counts_until_s: float = -inf
-    usage_counts_until_s: float = -inf
+    counts_until_s: float = -inf  # After this time, the report is `Freshness.STALE`.
+    usage_counts_until_s: float = -inf  # After this earlier time, it is `Freshness.USAGE_EXPIRED`.
     used_cpu: int | None = None
     score: ScoreSums = field(default_factory=ScoreSums)
     # The size of each sandbox in the node's last complete report, by attempt ID.
     listed: Mapping[str, Resources] = field(default_factory=dict)
     # For each sandbox whose Pod is unknown or gone, how many of the node's reports in a row have listed it.
     reports_without_pod: dict[str, int] = field(default_factory=dict)
+    # The UIDs of the node's former NodeCapacity objects, whose late reports are ignored.
     retired_histories: set[str] = field(default_factory=set)
 
     def take(self, report: Report, now_s: float) -> None:
@@ -420,10 +421,10 @@ class Account:
             delta = self.held - in_progress - report.allocated
         return replace(sums, delta_cpu=delta.cpu_millicores, delta_memory=delta.memory_bytes)
 
-    def finish_create(self, allocation: Allocation) -> None:
-        """Count an allocation as created instead of in progress, unless its Pod is already deleted."""
+    def finish_create(self, allocation: Allocation, *, created_by_us: bool) -> None:
+        """Stop counting an allocation as in progress. Count it as created if we made its Pod and it is not deleted."""
         self._count_in_progress(allocation, -1)
-        if allocation.counts_optimistically:
+        if created_by_us and allocation.counts_optimistically:
             self.optimistic_add(allocation.nominal)
 
     def set_reported_only(self, sandboxes: dict[str, Resources]) -> None:

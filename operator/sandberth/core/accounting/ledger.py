@@ -13,7 +13,8 @@ An allocation changes its state only on evidence from the API server, never beca
     OBSERVED_EARLY   create_answered, release               OBSERVED
     OBSERVED_EARLY   pod_ended                              RESERVED, as the unanswered create may make another Pod
     ASSUMED          pod_observed                           OBSERVED
-    ASSUMED          pod_ended, pod_cache_reached beyond the Pod  (freed)
+    ASSUMED          pod_ended                              (freed)
+    ASSUMED          pod_cache_reached                      (freed), if the cache should show the Pod by now
     OBSERVED         pod_ended                              (freed)
 
 If a create returns another live Pod than the attempt had, the earlier Pod is freed and the new one is ASSUMED.
@@ -155,13 +156,8 @@ class Ledger:
             return
         former = self._attempts.get(pod.attempt_id)
         if pod.pod_uid not in self._pods and self._has_ended(pod, former, resource_version):
-            if former is None:
-                return
-            if former.state is AllocationState.RESERVED:
-                self._free_with_tombstone(former)
-                self._add_tombstone(pod.attempt_id, pod.node_name, pod.pod_uid)
-            else:
-                self._finish_create(former, created_by_us=False)
+            if former is not None:
+                self._finish_create_of_ended_pod(former, pod)
             return
         if former is not None and former.pod_uid not in {None, pod.pod_uid}:
             # A repeated create request has made a second Pod. Both Pods have the same name, so the first must be gone.
@@ -205,7 +201,8 @@ class Ledger:
             if attempt_id and attempt_id not in self._attempts:
                 self._add_tombstone(attempt_id, node_name, pod_uid)
             return
-        ended_on_other_node = node_name not in {"", allocation.node_name}
+        was_bound = node_name != ""
+        ended_on_other_node = was_bound and node_name != allocation.node_name
         if ended_on_other_node and attempt_id == allocation.attempt_id:
             self._move(allocation, node_name)
         if allocation.reservation is not None:
@@ -344,7 +341,8 @@ class Ledger:
         allocation = Allocation(key, attempt_id, pod.node_name, pod.nominal, pod.requests, pod.starting, state)
         allocation.by_extender = pod.by_extender
         allocation.namespace = pod.namespace
-        allocation.running_since_s = -inf if pod.is_old else inf
+        if pod.is_old:
+            allocation.running_since_s = -inf  # It settles with the first report that lists it.
         if attempt_id is not None:
             self._attempts[attempt_id] = allocation
         self._add_to_node(allocation)
@@ -418,9 +416,16 @@ class Ledger:
         allocation.state = AllocationState.OBSERVED if allocation.is_observed else AllocationState.ASSUMED
         account = self._account_of(allocation)
         if account is not None:
-            account.finish_create(allocation)
-            if not created_by_us and allocation.counts_optimistically:
-                account.optimistic_remove(allocation.nominal)
+            account.finish_create(allocation, created_by_us=created_by_us)
+
+    def _finish_create_of_ended_pod(self, allocation: Allocation, pod: PodAllocation) -> None:
+        """End a reservation after a response that names a Pod which is already gone."""
+        if allocation.state is not AllocationState.RESERVED:
+            self._finish_create(allocation, created_by_us=False)  # The attempt has another Pod, which stays.
+            return
+        self._free_with_tombstone(allocation)
+        # The tombstone must name this Pod, on the node where it ran, which need not be the reserved one.
+        self._add_tombstone(allocation.key, pod.node_name, pod.pod_uid)
 
     def _add_placeholder(self, allocation: Allocation) -> None:
         """Keep the chosen node's capacity reserved while a create is unanswered and its Pod is on another node."""

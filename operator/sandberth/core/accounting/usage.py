@@ -94,10 +94,11 @@ class Usage:
             shares=self.memory,
         )
         for each in _sandboxes(account):
-            # A Pod that was claimed just now is still listed under its pool's ID, and keeps what it had there.
-            if each.key in by_sandbox or _is_listed(each, report):
-                settled = _advance_settling(each, report, now_s)
-                account.set_memory(each, used=by_sandbox.get(each.key, 0), settled=settled)
+            is_in_report = each.key in by_sandbox or _is_listed(each, report)
+            if not is_in_report:
+                continue  # It keeps its last value. A Pod that was just claimed is still reported under its old ID.
+            settled = _advance_settling(each, report, now_s)
+            account.set_memory(each, used=by_sandbox.get(each.key, 0), settled=settled)
         self.memory.replace(account.node_uid, _settled_sums(account), now_s)
         self.renew_expectations(account)
 
@@ -143,10 +144,10 @@ def _memory_by_sandbox(account: Account, report: Report, total: int) -> Mapping[
     """Return each Sandbox's part of a node's measured memory. The parts never exceed the total."""
     if report.sandbox_memory is None:
         return _divide_by_reservation(account, report, total)
-    claimed = sum(report.sandbox_memory.values())
-    if claimed <= total:
+    sum_of_parts = sum(report.sandbox_memory.values())
+    if sum_of_parts <= total:
         return report.sandbox_memory
-    return {attempt_id: used * total // claimed for attempt_id, used in report.sandbox_memory.items()}
+    return {attempt_id: used * total // sum_of_parts for attempt_id, used in report.sandbox_memory.items()}
 
 
 def _divide_by_reservation(account: Account, report: Report, total: int) -> dict[str, int]:
@@ -161,7 +162,7 @@ def _divide_by_reservation(account: Account, report: Report, total: int) -> dict
         if each.warm:
             reserved.pop(each.key, None)
     all_reserved = sum(reserved.values())
-    used_by_others = max(0, allocated - all_reserved)
+    used_by_others = max(0, allocated - all_reserved)  # Here warm Pods count among the other Pods.
     to_divide = max(0, total - used_by_others)
     parts = {attempt_id: to_divide * size // all_reserved for attempt_id, size in reserved.items() if size}
     for attempt_id in parts.keys() & account.allocations.keys():

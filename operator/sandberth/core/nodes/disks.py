@@ -36,11 +36,17 @@ class ImageDisks:
         if not self._bytes and not self._mean_bytes:
             return 0
         uses = self._uses.get(node_name, {})
-        # An image that no Node lists counts with the mean of the namespace that uses it.
-        owners = {image: use.namespace for image, use in uses.items() if use.pods or now_s < use.expected_until_s}
+        namespace_by_image: dict[str, str] = {}
+        for image, use in uses.items():
+            if use.pods or now_s < use.expected_until_s:  # A Pod uses the image, or soon will.
+                namespace_by_image[image] = use.namespace
         for image in images:
-            owners.setdefault(image, namespace)
-        return sum(self._bytes.get(image) or self._mean_bytes.get(owner, 0) for image, owner in owners.items())
+            namespace_by_image.setdefault(image, namespace)
+        total = 0
+        for image, its_namespace in namespace_by_image.items():
+            # An image that no Node lists counts with the mean of the namespace that uses it.
+            total += self._bytes.get(image) or self._mean_bytes.get(its_namespace, 0)
+        return total
 
     def set_sizes(self, node_name: str, sizes: Mapping[str, int], *, is_unpacked: bool) -> None:
         factor = 1 if is_unpacked else UNPACKING_FACTOR

@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeVar
 V = TypeVar("V")
 
 FAILURE_THRESHOLD = 2  # A node is failing once this many Pods have failed to start on it.
-_NAMESPACE_THRESHOLD = 2  # It is closed to all once the starts of this many namespaces have failed.
+_NAMESPACE_THRESHOLD = 2  # A node is closed to all namespaces once the Pods of this many have failed to start on it.
 FIRST_PAUSE_SECONDS = 10.0
 MAX_PAUSE_SECONDS = 60.0
 FAILURE_TTL_SECONDS = 900.0
@@ -154,7 +154,10 @@ class StartHistory:
         _remember(self._unconfirmed, start.workload, by_node)
 
     def count_missing_address(self, health: Health, start: Start, cause: str, now_s: float, *, times: int) -> bool:
-        """Count a Pod that got no address as a failure, unless that may be a hiccup. Return whether it counted."""
+        """Count a Pod that got no IP address as a failure, unless that may be a hiccup. Return whether it counted.
+
+        `times` is how often this Pod has failed to get one.
+        """
         health.no_address_since_s = min(health.no_address_since_s, now_s)
         is_hiccup = times <= 1 and now_s - health.no_address_since_s < NO_ADDRESS_GRACE_SECONDS
         if is_hiccup:
@@ -192,6 +195,7 @@ class StartHistory:
         for health in self._suspects:
             if health.review(now_s):
                 changed.add(health.node_uid)
+        # Evidence always names a namespace, so a node without any has been cleared.
         self._suspects = {health for health in self._suspects if health.namespaces}
         self._changed = set()
         return changed

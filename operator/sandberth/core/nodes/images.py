@@ -78,7 +78,7 @@ class Images:
     def __init__(self) -> None:
         self.disks = ImageDisks()
         self._listed: dict[str, Mapping[str, int]] = {}  # For each node, the sizes of the images that its Node lists.
-        # Counts live Pods by node, by image, and by whether the image is present or being pulled.
+        # Counts live Pods by node, by image, and by what they show: it is present, being pulled, or failed (ABSENT).
         self._pods: Counter[tuple[str, str, Presence]] = Counter()
         # Images that a node probably has or is pulling, although neither a live Pod nor the Node's status shows them.
         # Each entry is keyed by node and image, and has an expiry time.

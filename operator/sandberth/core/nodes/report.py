@@ -24,7 +24,8 @@ class Freshness(StrEnum):
 class Report:
     """Holds an atomic snapshot of a node. The sizes of the listed `sandboxes` are part of `allocated`.
 
-    Reports are ordered by (epoch, sequence) inside one `history`, the UID of the NodeCapacity object.
+    `history` is the UID of the NodeCapacity object that carried the report. Reports of one object are ordered by
+    (epoch, sequence), and a re-created object starts a new history.
     """
 
     history: str

@@ -4,8 +4,8 @@ The algorithm is E2B's (e2b-dev/infra, placement_best_of_K). Sandboxes, pools, t
 simulator all use `choose`, and differ only in their `Request`. The rules of each stage have a file of their own:
 
     filter    eligibility.py   Does the node match, and has it room?
-    sample    tiers.py         Is it a bad bet?
-              spare.py         Should it run empty?
+    sample    tiers.py         Does it have a drawback, such as a busy CPU, that puts it in a worse tier?
+              spare.py         Is it spare, and so should run empty?
     score     score.py         How full would it be?
               locality.py      Does a slightly fuller one have the image?
 """
@@ -56,7 +56,7 @@ def choose(request: Request) -> NodeChoice:
 
 
 def reserve(request: Request, attempt_id: str, node: Node) -> Presence:
-    """4. Reserve, so that the next decision counts this Sandbox. Return whether the node had its images."""
+    """Reserve room, so that the next decision counts this Sandbox. Return its images' presence on the node so far."""
     ledger = request.fleet.ledger
     requirements = request.requirements
     overcommit_percent = node.overcommit_percent(request.parameters.overcommit_percent)
@@ -108,19 +108,19 @@ def _sample(candidates: Candidates, request: Request) -> list[Node]:
 
 
 def _search(group: Iterable[Node], candidates: Candidates, request: Request) -> Iterator[tuple[Node, _Rank]]:
-    """Yield a group's nodes with their ranks, until K of the best tier are found or the search reaches its limit."""
+    """Yield a group's nodes with their ranks, and stop once the sample is complete or the search reaches its limit."""
     k = request.parameters.sample_size
     limit = None if k is None else max(k, MAX_NODES_SEARCHED)
-    found = 0
+    found_in_best_tier = 0
     for node in islice(group, limit):
         rank = _rank(node, candidates, request)
         yield node, rank
         if rank.tier != BEST_TIER:
             continue
         if rank.spare_rank > 0:
-            return  # Spare nodes come in order, so no later one can beat this one.
-        found += 1
-        if found == k:
+            return  # One spare node is a complete sample, because all later ones have a worse rank.
+        found_in_best_tier += 1
+        if found_in_best_tier == k:
             return
 
 
@@ -141,7 +141,7 @@ def _with_newest_needed_node(sample: list[Node], candidates: Candidates, request
 
 
 def _remember_runner_up(scored: list[ScoredNode], request: Request) -> None:
-    """The deck sampler starts the next sample with this node. Offered nodes are not drawn from the deck."""
+    """Let the deck sampler start its next sample with the second-best node. An offer does not use the deck."""
     uses_deck = request.parameters.sampler is Sampler.DECK and request.offer is None
     if uses_deck and len(scored) > 1:
         request.fleet.schedulable.remember(scored[1].node, sample_size=len(scored))

@@ -56,9 +56,11 @@ class Candidates:
         if self.needed.has_spare:
             yield self._eligible(self.needed.in_random_order(request.rng))
             yield self._eligible(self.needed.spare_nodes())
-            if any(why is None for why in self._checked.values()):
+            found_eligible = None in self._checked.values()
+            if found_eligible:
                 return
-            # None was eligible. But a reused fill order lacks the newest nodes, so go on to draw from all of them.
+        # Either no node is spare, or none in the fill order was eligible. That order may predate the newest nodes, so
+        # in both cases draw from the whole fleet.
         compares_all = request.parameters.sample_size is None
         sampler = Sampler.UNIFORM if compares_all else request.parameters.sampler
         yield self._eligible(request.fleet.schedulable.sample(sampler, request.rng))

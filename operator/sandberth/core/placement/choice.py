@@ -12,7 +12,7 @@ MAX_RECORDED_CANDIDATES = 10
 
 
 class ImageChoice(NamedTuple):
-    """Records that a node was chosen for having or pulling `image`, although `passed_over` was drawn first."""
+    """Records that a node was chosen for having or pulling `image`. Otherwise `passed_over` would have won."""
 
     image: str
     presence: Presence

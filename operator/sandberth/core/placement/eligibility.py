@@ -10,6 +10,7 @@ from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.pressure import exceeds_ceiling, overcommits_memory
 
+# The rejections that come from limits of Sandberth's own, which kube-scheduler and autoscalers cannot see.
 FULL_BY_OWN_RULES = (Rejection.MEMORY_CEILING, Rejection.MAX_SANDBOXES)
 
 
@@ -34,11 +35,13 @@ def rejection(
 
 def _lack_of_room(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> Rejection | None:
     why_full = _why_full(node, requirements, parameters)
-    fits = why_full is None
-    if not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=fits):
-        return why_full
-    # Warm Pods would serve the Sandbox or give way to it, so they are not what keeps it off.
-    if fits or _fits_without_warm_pods(node, requirements, parameters):
+    if why_full is None:
+        is_above_ceiling = exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=True)
+        return Rejection.MEMORY_CEILING if is_above_ceiling else None
+    # The node is full, but warm Pods would serve the Sandbox or give way to it. So if only they fill the node, and it
+    # is above its ceiling too, the ceiling is the real reason.
+    is_above_ceiling = exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False)
+    if is_above_ceiling and _fits_without_warm_pods(node, requirements, parameters):
         return Rejection.MEMORY_CEILING
     return why_full
 
@@ -86,7 +89,8 @@ def can_ever_fit(node: Node, requirements: Requirements, excluded: frozenset[str
     if not admits(node, requirements):
         return False
     staying = (each for each in node.account.allocations.values() if each.attempt_id is None)
-    without_ceiling = replace(parameters, memory_ceiling_percent=0)  # The use would fall too.
+    # The ceiling judges today's memory use, which would fall once those Pods had ended.
+    without_ceiling = replace(parameters, memory_ceiling_percent=0)
     return rejection(node.with_only(staying), requirements, excluded, without_ceiling, now_s=inf) is None
 
 

@@ -1,7 +1,8 @@
 """A fill order holds nodes in the sequence in which they are filled, and tells how many of them a load needs.
 
 `spare` builds them, and the fleet keeps them for reuse. A load has four amounts, and one node may run out of memory
-first and another out of CPU. So each node's room is expressed as the share of the whole load that it can hold.
+first and another out of CPU. So rooms and loads are each converted to one number, a multiple of a typical load (the
+"unit"), which can be added up and compared.
 """
 
 from bisect import bisect_left
@@ -38,7 +39,7 @@ class Load(NamedTuple):
 class FillOrder(Generic[N]):
     """Holds nodes, each with its room below the target load, and the load that they must carry together.
 
-    `unit` has the proportions in which the load is expected to fill a node.
+    Only the proportions of `unit` matter: they are the mix of CPU, memory and Pods that is expected to fill a node.
     """
 
     def __init__(
@@ -48,10 +49,12 @@ class FillOrder(Generic[N]):
         self._positions = {node: position for position, node in enumerate(nodes)}
         self._load = load
         self._unit = [max(amount, 1) for amount in unit]
-        # At index n, how many units the first n nodes hold. The list grows only as far as it is needed.
-        self._room_sums = [0.0]
         # A node holds as many units as its scarcest resource allows.
-        self._later_sums = accumulate(min(self._in_units(room)) for room in rooms)
+        units_by_node = (min(self._in_units(room)) for room in rooms)
+        # At index n, how many units the first n nodes hold. A load may need few of the nodes, so `needed` extends the
+        # list on demand, from the lazy iterator `_remaining_sums`.
+        self._room_sums = [0.0]
+        self._remaining_sums = accumulate(units_by_node)
         self._reuses_left = fleet_size // _NODES_PER_REUSE
         self._expires_s = now_s + fleet_size * _REUSE_SECONDS_PER_NODE
 
@@ -69,7 +72,7 @@ class FillOrder(Generic[N]):
         units = max(self._in_units(load)) - _ROUNDING_TOLERANCE
         sums = self._room_sums
         while sums[-1] < units and len(sums) <= len(self.nodes):
-            sums.append(next(self._later_sums))
+            sums.append(next(self._remaining_sums))
         return min(bisect_left(sums, units), len(self.nodes))
 
     def position(self, node: N) -> int:

@@ -6,8 +6,9 @@ Two rules decide whether a Sandbox may take the node that was chosen for it:
 2. One that is ahead and has waited for 20 s keeps the first node on which it would be overtaken, provided that it fits
    there once other Sandboxes have ended. Later Sandboxes may then use only the room that it does not need.
 
-If nothing ends on a kept node, its room would be wasted. The node is then released, and is not kept again for the same
-Sandbox until something ends there. Each release doubles the patience, so long-lived Sandboxes are outlasted in the end.
+If nothing ends on a kept node, its room would be wasted. So after a timeout (the "patience") the node is released, and
+is not kept again for the same Sandbox until something ends there. Each release doubles the timeout, so that it
+eventually exceeds the lifetime of even long-running Sandboxes.
 """
 
 from collections.abc import Sequence
@@ -22,7 +23,7 @@ from sandberth.core.placement.parameters import Parameters
 
 KEEP_AFTER_SECONDS = 20.0
 FIRST_PATIENCE_SECONDS = 30.0
-# At most 1 + (number of nodes // NODES_PER_KEPT_NODE) nodes may be reserved for waiting Sandboxes at a time.
+# At most 1 + (number of nodes // NODES_PER_KEPT_NODE) nodes may be kept for waiting Sandboxes at a time.
 NODES_PER_KEPT_NODE = 20
 
 
@@ -44,13 +45,12 @@ class _Keeping:
     """Holds the node that is kept for one Sandbox, and the nodes that were released because nothing ended there."""
 
     node_uid: str | None = None
-    # The keys of the Pod allocations that were on the node when it was reserved for the waiting Sandbox, and are still
-    # there. Each one that ends postpones the end of the reservation (`release_at_s`).
+    # The keys of the allocations that have been on the node ever since it was kept. Each one that ends postpones
+    # `release_at_s`.
     awaited: frozenset[str] = frozenset()
     release_at_s: float = 0.0
     patience_seconds: float = FIRST_PATIENCE_SECONDS
-    # The nodes that are no longer reserved for the waiting Sandbox because none of their Pods ended in time, each with
-    # those Pods' allocation keys. Such a node is not reserved for it again until one of those Pods has ended.
+    # The nodes that were released because none of their Pods ended in time, each with those Pods' allocation keys.
     stalled: dict[str, frozenset[str]] = field(default_factory=dict)
 
 

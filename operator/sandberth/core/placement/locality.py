@@ -105,28 +105,32 @@ def searches(index: Images, images: tuple[str, ...], node_name: str, now_s: floa
         return
 
     extra_if_present = SANDBOXES_IF_PRESENT * _weight(size_bytes)
+
+    # 1. Nodes that have all of the Pod's images.
     if len(images) > 1:
         yield Search(image, images, Presence.PRESENT, extra_if_present)
 
-    # Another node is better only if it avoids the pull of `image` without causing a larger pull. So it must also have
-    # those of the Pod's images that are at least as large as `image` and are already on the chosen node.
+    # 2. Nodes that have `image`, the largest one that the chosen node lacks. Such a node must not need a larger pull
+    # instead, so it must also have the chosen node's images that are at least as large.
     present = [each for each in images if each not in lacking and index.possible_nodes(each)]
     larger = [each for each in present if _size_bytes(index, each) >= size_bytes]
-    needed = (image, *larger)
-    yield Search(image, needed, Presence.PRESENT, extra_if_present)
+    required = (image, *larger)
+    yield Search(image, required, Presence.PRESENT, extra_if_present)
 
+    # 3. Nodes that are still pulling them.
     if not is_pulling:
         weight = _weight(size_bytes) if size_is_known else 1.0
-        yield Search(image, needed, Presence.PULLING, SANDBOXES_IF_PULLING * weight)
+        yield Search(image, required, Presence.PULLING, SANDBOXES_IF_PULLING * weight)
 
 
 def _size_bytes(index: Images, image: str) -> float:
-    """Return an image's size. An image of unknown size gets the size that justifies as much extra load as a pull."""
+    """Return an image's size, or a cautious guess if it is unknown."""
     size_bytes = index.size_bytes(image)
     if size_bytes is not None:
         return size_bytes
-    share = SANDBOXES_IF_PULLING / SANDBOXES_IF_PRESENT
-    return SMALL_IMAGE_BYTES + share * (LARGE_IMAGE_BYTES - SMALL_IMAGE_BYTES)
+    # Invert `_weight` to find the size at which having the image is worth just `SANDBOXES_IF_PULLING` Sandboxes.
+    weight = SANDBOXES_IF_PULLING / SANDBOXES_IF_PRESENT
+    return SMALL_IMAGE_BYTES + weight * (LARGE_IMAGE_BYTES - SMALL_IMAGE_BYTES)
 
 
 def _weight(size_bytes: float) -> float:

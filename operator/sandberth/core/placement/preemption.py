@@ -118,11 +118,15 @@ class Plan:
         return self._fits(self._without_warm(node, demand), demand)
 
     def _evict(self, node: Node, demand: Demand) -> Node:
-        """Return the node with as many warm Pods put back as still leave room, as kube-scheduler's preemption does."""
+        """Choose the victims on a node, and return a copy of it without them.
+
+        Like kube-scheduler's preemption, this removes all candidates, and then puts back each one that leaves room.
+        """
         result = self._without_warm(node, demand)
         warm = (each for each in node.account.allocations.values() if self._gives_way(each, demand))
-        # The last ones are the likeliest victims: those that are leaving anyway, and before them those still starting.
-        for allocation in sorted(warm, key=lambda each: (each.pod_uid in self._leaving, each.starting)):
+        # The Pods most worth keeping go back first: running ones, then starting ones, then those leaving anyway.
+        best_first = sorted(warm, key=lambda each: (each.pod_uid in self._leaving, each.starting))
+        for allocation in best_first:
             result.account.add(allocation)
             if not self._fits(result, demand):
                 result.account.remove(allocation)

@@ -46,8 +46,10 @@ class Request:
         why = rejection(node, self.requirements, self.excluded, self.parameters, self.now_s)
         if why is not None:
             return why
-        if node.facts.uid in self.kept or len(self.kept) >= _MAX_KEPT_NODES:
+        if node.facts.uid in self.kept:
             return Rejection.KEPT
+        if len(self.kept) >= _MAX_KEPT_NODES:
+            return Rejection.KEPT  # Every node is rejected now, so that the Sandbox waits.
         return None
 
     def in_random_order(self, node_names: Iterable[str]) -> Iterator[Node]:

@@ -123,7 +123,9 @@ class NodeSet(Generic[N]):
         if remembered is not None and remembered.node_set is self:
             yielded.add(remembered)
             yield remembered
-        # The first `drawable` cards can be drawn. The rest are set aside, because this call has yielded their nodes.
+        # The list has two parts, so that a card can be removed or set aside in constant time:
+        #     cards[:drawable]   can be drawn
+        #     cards[drawable:]   are set aside, because this call has already yielded their nodes
         drawable = len(self._cards)
         while len(yielded) < len(self._nodes):
             if drawable == 0:
@@ -133,7 +135,7 @@ class NodeSet(Generic[N]):
             cards = self._cards
             index = int(rng.random() * drawable)
             node = cards[index]
-            # The last drawable card takes its place, which leaves a gap just before the cards that are set aside.
+            # Move the last drawable card into the drawn card's place. This leaves a gap between the two parts.
             drawable -= 1
             gap = drawable
             cards[index] = cards[gap]

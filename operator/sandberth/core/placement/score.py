@@ -1,7 +1,9 @@
 """Scores a node by how full it would be with the new Sandbox. The lowest score wins.
 
-The article's score sees only CPU. With the memory score it is one side of a right triangle, and the share of memory is
-the other. So the scarcer resource weighs more, but unlike with a maximum the other still counts.
+    score = sqrt(cpu_term ** 2 + memory_term ** 2)
+
+The memory term is 0 unless the memory score is on. The scarcer resource weighs more, but unlike with a maximum the
+other still counts.
 """
 
 from collections.abc import Iterable
@@ -109,6 +111,7 @@ def _cpu_share(node: Node, request: Request) -> float:
     """Return the share of their CPU that Sandboxes are projected to use."""
     if not request.parameters.projected_usage:
         return 0.0
-    # Until the share is learned, assume that they use all of it, unless there is no usage to project.
+    # Until a share is learned, assume full use on a measured node. Any other node has no usage to project from.
     is_measured = request.now_s <= node.account.measurement.counts_until_s
-    return request.fleet.ledger.usage.cpu.value(default=1.0 if is_measured else 0.0)
+    assumed_share = 1.0 if is_measured else 0.0
+    return request.fleet.ledger.usage.cpu.value(default=assumed_share)

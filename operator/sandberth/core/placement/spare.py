@@ -54,8 +54,8 @@ class NeededNodes(NamedTuple):
     def newest_if_emptier(self, drawn: list[Node], parameters: Parameters) -> Node | None:
         """Return the newest needed node if it is below the target and none of the drawn nodes is.
 
-        A growing load needs one empty node after the other. Chance alone would draw each too rarely, so the oldest
-        nodes would fill up completely.
+        While the load grows, the newest needed node is often the only one below the target. A random sample would
+        rarely include it, so the older nodes would fill up completely.
         """
         if not drawn or not self.needed or not self.has_spare:
             return None
@@ -141,7 +141,7 @@ def _build_fill_order(
         sum(each.pods for each in placed),
     )
     rooms = (_room(node, parameters) for node in nodes)
-    return FillOrder(nodes, rooms, load, load.plus(size), fleet_size=len(fleet.nodes), now_s=now_s)
+    return FillOrder(nodes, rooms, load, unit=load.plus(size), fleet_size=len(fleet.nodes), now_s=now_s)
 
 
 def _usable_nodes(fleet: Fleet, requirements: Requirements) -> list[Node]:

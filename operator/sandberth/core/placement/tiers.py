@@ -1,4 +1,4 @@
-"""Ranks the eligible nodes that are a bad bet. Those of a later tier are used only if no earlier one has any.
+"""Sorts eligible nodes into tiers by their drawbacks. A node is used only if none of a better tier is found.
 
 To add a rule, write a function that says whether a node has the drawback, and list it in `_DRAWBACKS`. It may also
 return `_SEVERE`, which ranks behind the nodes that merely have it.
@@ -26,6 +26,7 @@ class _Drawback:
 
 
 def _is_unmeasured(node: Node, request: Request) -> bool:
+    """Return whether a node lacks a fresh measurement of its usage, although another node has one."""
     if request.parameters.mode is AccountingMode.METRICS:
         return False
     is_outdated = request.now_s > node.account.measurement.fresh_until_s
@@ -34,6 +35,7 @@ def _is_unmeasured(node: Node, request: Request) -> bool:
 
 
 def _is_silent(node: Node, request: Request) -> bool:
+    """Return whether a node has no usable report at all, although another node has one."""
     any_node_reports = request.now_s <= request.fleet.reports_count_until_s
     return any_node_reports and node.account.report_expired(request.now_s)
 
@@ -63,7 +65,10 @@ def _lacks_memory(node: Node, request: Request) -> bool:
 
 
 def disk_shortage(node: Node, request: Request) -> int:
-    """Return 0, 1 or `_SEVERE`. With two degrees, images still spread once no disk seems to have room."""
+    """Return 0 if the images seem to fit on a node's disk, 1 if they do not, and `_SEVERE` if they far exceed it.
+
+    The estimate is often too high, so every disk may seem full. The least overfull ones are then still preferred.
+    """
     needs = request.requirements
     usable_bytes = _USABLE_DISK_SHARE * node.facts.allocatable.ephemeral_storage_bytes
     if not needs.images or not usable_bytes:
