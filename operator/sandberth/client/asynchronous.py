@@ -167,6 +167,7 @@ class AsyncClient:
         keep: bool,
         fields: SandboxFields,
     ) -> AsyncIterator[AsyncSandbox]:
+        # If the create's outcome stays unknown, `_remove` deletes the Sandbox by name, but only by a generated one.
         generated_name = name if is_name_generated else None
         # The create runs in its own task, so that its result is available to delete the Sandbox after a cancellation.
         creation = asyncio.create_task(self.create(name=name, **fields))
@@ -201,7 +202,7 @@ class AsyncClient:
         """
         try:
             sandbox = await creation
-        except (SandberthError, TypeError) as error:
+        except (SandberthError, TypeError) as error:  # `create` raises TypeError for an unknown argument.
             may_exist = isinstance(error, Unreachable) or (isinstance(error, ApiError) and error.is_transient)
             if may_exist and generated_name is not None:
                 await self.delete(generated_name)
@@ -222,15 +223,17 @@ class AsyncClient:
         if period is None:
             created = await self._requests.create(body)
         else:
-            is_relative = not fields.get("shutdown_time")
-            created = await self._ensure_keep_alive().create(body, period, is_relative=is_relative)
+            # `shutdown_time` is absolute, whereas `shutdown_after` was added to the time of the local clock.
+            is_absolute_time = bool(fields.get("shutdown_time"))
+            created = await self._ensure_keep_alive().create(body, period, uses_local_clock=not is_absolute_time)
         return self._wrap(created)
 
     async def get(self, name: str, *, keep_alive: timedelta | float | None = None) -> AsyncSandbox:
         """Return a Sandbox as it is now. Raises SandboxNotFound.
 
-        With `keep_alive`, this client renews the Sandbox from now on, as after `create`. That replaces its shutdown
-        time, unless it has no shutdown policy: then the time stays a limit. Raises InvalidSandbox and Forbidden.
+        With `keep_alive`, this client renews the Sandbox from now on, as after `create`. If the Sandbox has a
+        shutdown policy, the renewals replace its shutdown time. Otherwise they never go beyond that time.
+        Raises InvalidSandbox and Forbidden.
         """
         period = keep_alive_of(self.namespace, name, keep_alive)
         body = await self._requests.get(self.namespace, name)
@@ -257,7 +260,8 @@ class AsyncClient:
         Use `contextlib.aclosing` to end the watch immediately.
         """
         params = _selector(labels)
-        # This list request raises Forbidden if the user may not read Sandboxes. The informer would retry for ever.
+        # List once, to raise Forbidden if the user may not read Sandboxes: the informer would retry for ever.
+        # Selecting an arbitrary name keeps the response small.
         await self._requests.list(self.namespace, {**params, "fieldSelector": "metadata.name=none"})
         store: Store[dict[str, Any]] = Store(mapping_key)
         changes = Changes()
@@ -265,6 +269,7 @@ class AsyncClient:
         connection = await self._requests.connection()
         informer = Informer(connection, sandbox_path(self.namespace), store, decoded, params=params)
         informer_task = asyncio.create_task(informer.run())
+        # If the informer fails, `changes.next` must return even without an event, so that the error is raised below.
         informer_task.add_done_callback(lambda _: changes.wake())
         try:
             while True:

@@ -68,6 +68,7 @@ class BackgroundLoop:
             coroutine.close()
             raise
         outcome: Future[T] = Future()
+        # The loop runs callbacks in order, so `start` has set this before a cancellation uses it.
         task: asyncio.Task[T]
 
         def start() -> None:
@@ -77,7 +78,7 @@ class BackgroundLoop:
 
         def cancel() -> None:
             with suppress(RuntimeError):  # The loop was closed, which has cancelled the task.
-                loop.call_soon_threadsafe(lambda: task.cancel())  # noqa: PLW0108 - The task may not exist yet.
+                loop.call_soon_threadsafe(lambda: task.cancel())  # noqa: PLW0108 - Only the loop may read `task`.
 
         with self._lock:
             if self._loop is loop:
@@ -170,6 +171,7 @@ def iterate(loop: BackgroundLoop, source: AsyncIterator[S], convert: Callable[[S
                 return
             yield convert(item)
     finally:
+        # If the generator is no longer in the set, `BackgroundLoop.close` has already closed it.
         if isinstance(source, AsyncGenerator) and source in loop.generators:
             loop.generators.discard(source)
             loop.call(source.aclose())
@@ -178,7 +180,7 @@ def iterate(loop: BackgroundLoop, source: AsyncIterator[S], convert: Callable[[S
 def _copy_outcome(outcome: "Future[T]", task: "asyncio.Task[T]") -> None:
     if task.cancelled():
         outcome.cancel()
-        outcome.set_running_or_notify_cancel()
+        outcome.set_running_or_notify_cancel()  # As an executor would, to complete the cancellation.
     elif (error := task.exception()) is not None:
         outcome.set_exception(error)
     else:
@@ -189,7 +191,7 @@ def _wait_for_result(outcome: "Future[T]") -> T:
     """Wait for a future's result. The main thread polls, because Python may not handle a signal until a wait ends."""
     while threading.current_thread() is threading.main_thread() and not outcome.done():
         with suppress(TimeoutError):
-            outcome.exception(timeout=_SIGNAL_POLL_SECONDS)
+            outcome.exception(timeout=_SIGNAL_POLL_SECONDS)  # Waits like `result`, but does not raise the call's error.
     return outcome.result()
 
 

@@ -50,6 +50,7 @@ def of_pod(pod: Mapping[str, Any] | None, container: str) -> Ending | None:
 def of_disruption(pod: Mapping[str, Any]) -> Ending | None:
     """Return the ending of a Pod that Kubernetes has stopped, or None if nothing shows that."""
     status = pod["status"]
+    # A Pod has its own reason, such as "Evicted", only if Kubernetes has stopped it. A program's exit sets none.
     if status.get("reason"):
         return _ending("its Pod failed", status)
     if hides_rejection(msgspec.convert(status, PodStatus)):

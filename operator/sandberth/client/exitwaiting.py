@@ -20,22 +20,29 @@ _POLL_SECONDS = 0.1
 async def wait_for_exit(locator: Locator, container: str) -> Exit:
     """Return how a container's program ended. Raises SandboxFailed if it never ran or was stopped by Kubernetes."""
     pod = await _wait_for_last_pod(locator, container)
-    ended = exit_of(pod, container)
-    cause = endings.of_disruption(pod)
-    if cause is None and ended is not None:
-        if ended.code == 0 and _may_hide_eviction(pod):
-            cause = await _wait_for_operator_verdict(locator, pod)
-        if cause is None:
-            return ended
-    sandbox = locator.last_read()
-    cause = cause or endings.Ending("", "see its conditions")
-    raise SandboxFailed(
-        sandbox.namespace, sandbox.name, f"failed: {cause.text}", reason=cause.reason, message=cause.text
-    )
+    program_exit = exit_of(pod, container)
+    if (disruption := endings.of_disruption(pod)) is not None:
+        raise _failure(locator.last_read(), disruption)
+    if program_exit is None:
+        raise _failure(locator.last_read(), endings.Ending("", "see its conditions"))
+    if program_exit.code == 0 and _may_hide_eviction(pod):
+        eviction = await _wait_for_operator_verdict(locator, pod)
+        if eviction is not None:
+            raise _failure(locator.last_read(), eviction)
+    return program_exit
+
+
+def _failure(sandbox: Snapshot, cause: endings.Ending) -> SandboxFailed:
+    text = f"failed: {cause.text}"
+    return SandboxFailed(sandbox.namespace, sandbox.name, text, reason=cause.reason, message=cause.text)
 
 
 async def _wait_for_last_pod(locator: Locator, container: str) -> Mapping[str, Any]:
-    """Return the Pod once the container has ended. If it could not start, follow the Sandbox to its next node."""
+    """Return the Pod once the container has ended. If it could not start, follow the Sandbox to its next node.
+
+    Until the program has run, a Pod that is missing or has failed to start may still be replaced, so the Sandbox is
+    read too. Once that shows that no other Pod will come, the next poll accepts whatever it finds.
+    """
     has_run = locator.last_read().status.started_at is not None
     is_last_attempt = False  # Set once it is known that the Sandbox will get no other Pod.
     tries = 0
@@ -49,24 +56,24 @@ async def _wait_for_last_pod(locator: Locator, container: str) -> Mapping[str, A
             sandbox = await locator.read_sandbox()
             is_last_attempt = not _is_moving(sandbox)
         else:
-            ended = exit_of(pod, container)
+            program_exit = exit_of(pod, container)
             phase = pod["status"].get("phase")
             if phase == "Running":
                 has_run = True
             may_be_replaced = not has_run and not is_last_attempt
-            if may_be_replaced and _failed_to_start(ended, phase):
+            if may_be_replaced and _failed_to_start(program_exit, phase):
                 sandbox = await locator.read_sandbox()
                 is_last_attempt = bool(sandbox.ending)
-            elif ended is not None or phase == "Failed":
+            elif program_exit is not None or phase == "Failed":
                 return pod
         tries += 1
         await asyncio.sleep(backoff_seconds(tries, first=0.05, longest=1.0))
 
 
-def _failed_to_start(ended: Exit | None, pod_phase: str | None) -> bool:
-    if ended is None:
+def _failed_to_start(program_exit: Exit | None, pod_phase: str | None) -> bool:
+    if program_exit is None:
         return pod_phase == "Failed"
-    return ended.reason in START_ERRORS or ended.reason == STATUS_UNKNOWN_REASON
+    return program_exit.reason in START_ERRORS or program_exit.reason == STATUS_UNKNOWN_REASON
 
 
 def _is_moving(sandbox: Snapshot) -> bool:
@@ -92,11 +99,15 @@ def _has_disk_limit(pod_spec: Mapping[str, Any]) -> bool:
 
 
 async def _wait_for_operator_verdict(locator: Locator, pod: Mapping[str, Any]) -> endings.Ending | None:
-    """Return the ending if the operator, which reads the Events, does not count a Pod as succeeded."""
+    """Wait for the operator, which sees evictions in the Events, to judge a Pod whose program has exited with 0.
+
+    Return why the Pod has failed, or None if it has succeeded or no verdict arrives.
+    """
     # The Sandbox may already be gone, because it can be deleted as soon as it has succeeded.
     with suppress(TimeoutError, SandboxNotFound):
         async with asyncio.timeout(_OPERATOR_TIMEOUT_SECONDS):
             while True:
+                # Read the Pod first: the operator records a Pod's end before it deletes or replaces the Pod.
                 is_gone = await _is_gone(locator, pod)
                 sandbox = await locator.read_sandbox()
                 if sandbox.status.phase is Phase.SUCCEEDED:

@@ -7,7 +7,6 @@ that cannot be sent and names that could never start.
 import json
 import secrets
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict, cast, get_args
 
@@ -166,10 +165,11 @@ _ARGUMENT_TYPES = {  # All other arguments are strings.
 
 
 def generate_name(prefix: str) -> str:
-    """Return a name that is unique even without its last part: the prefix, ten random letters (47 bits) and `-0`.
+    """Return a unique name: the prefix, ten random letters (47 bits) and `-0`.
 
-    Amazon's VPC CNI gives the same network rules to Pods whose names are equal up to the last hyphen. Naming the
-    network instead would not do, because the operator's default and the namespace's minimum are unknown here.
+    Amazon's VPC CNI gives the same network rules to Pods whose names are equal up to the last hyphen, so the random
+    part must not come last. Putting the Sandbox's network into the name would not work instead, because the client
+    knows neither the operator's default network nor the namespace's minimum.
     """
     suffix = "".join(secrets.choice(_SUFFIX_LETTERS) for _ in range(_SUFFIX_LENGTH))
     return f"{prefix}-{suffix}-0"
@@ -237,6 +237,7 @@ def _validated(namespace: str, name: str, fields: SandboxFields) -> SandboxField
             validated[argument] = expected.adapter.validate_python(value)
             _check_json(validated[argument])
         except (ValueError, TypeError, RecursionError):
+            # Callers can match on the keys of `InvalidSandbox.fields`, so these two must keep their prefix.
             field = f"spec.{argument}" if argument in {"command", "args"} else argument
             # Leave the invalid value out of the error message, because it may contain a secret.
             problems[field] = f"must be {expected.description}"
@@ -326,12 +327,14 @@ def _tolerations(namespace: str, name: str, fields: SandboxFields) -> list[Mappi
 
 def _normalized_size(text: str) -> str:
     """Read a size as the command line does, unless the API server accepts it as it is, such as "500000k"."""
-    with suppress(QuantityError):
-        # Read a size such as "512m" as mebibytes, as Docker does, because nobody means Kubernetes' thousandths of a
-        # byte.
-        if whole_bytes(text) >= _MIN_SIZE_BYTES or not text.endswith("m"):
-            return text
-    return size_quantity(text)
+    try:
+        size_bytes = whole_bytes(text)
+    except QuantityError:  # It is not a Kubernetes quantity, but may be a size such as "2 GB".
+        return size_quantity(text)
+    # Kubernetes reads "512m" as thousandths of a byte, which nobody means. Read it as mebibytes, as Docker does.
+    if size_bytes < _MIN_SIZE_BYTES and text.endswith("m"):
+        return size_quantity(text)
+    return text
 
 
 def _shutdown_time(namespace: str, name: str, fields: SandboxFields, now: datetime) -> datetime | None:

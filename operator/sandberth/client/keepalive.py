@@ -42,7 +42,7 @@ class KeepAlive:
         self._tasks = tasks
         self._namespace = namespace
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT_RENEWALS)
-        self._check: asyncio.Task[None] | None = None
+        self._check: asyncio.Task[None] | None = None  # The latest run of `_check_permission_and_clock`.
         self._checked_at = 0.0
         self._skew = timedelta()
         self._renewals: dict[str, _Renewal] = {}  # By the Sandbox's UID.
@@ -50,16 +50,16 @@ class KeepAlive:
         # renewal has set with a different period.
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def create(self, body: dict[str, Any], period: timedelta, *, is_relative: bool) -> dict[str, Any]:
+    async def create(self, body: dict[str, Any], period: timedelta, *, uses_local_clock: bool) -> dict[str, Any]:
         """Create a Sandbox and keep postponing its shutdown time, but never beyond a shutdown time set in `body`.
 
-        `is_relative` is true if the shutdown time in `body` was computed from the local clock.
+        `uses_local_clock` is true if the shutdown time in `body` was computed from the local clock.
         """
         name = body["metadata"]["name"]
         lifetime = body["spec"].get("lifetime", {})
         max_shutdown_time = _shutdown_time_of(lifetime)
-        await self._ensure_checked()
-        if max_shutdown_time is not None and is_relative:
+        await self._check_permission_and_clock_if_due()
+        if max_shutdown_time is not None and uses_local_clock:
             max_shutdown_time += self._skew
 
         def rebuild() -> dict[str, Any]:
@@ -73,13 +73,16 @@ class KeepAlive:
         return created
 
     async def take_over(self, body: dict[str, Any], period: timedelta) -> dict[str, Any]:
-        """Renew an existing Sandbox, keep renewing it, and return its new state. An expired one is left unchanged."""
+        """Renew an existing Sandbox, keep renewing it, and return its new state.
+
+        An expired Sandbox is left unchanged, unless its policy is Delete and the operator has yet to delete it.
+        """
         name = body["metadata"]["name"]
         uid = body["metadata"]["uid"]
         lifetime = body["spec"].get("lifetime", {})
         shutdown_time = _shutdown_time_of(lifetime)
         policy = lifetime.get("shutdownPolicy")
-        await self._ensure_checked()
+        await self._check_permission_and_clock_if_due()
         has_expired = shutdown_time is not None and shutdown_time <= self._server_now()
         if has_expired and policy != "Delete":
             return body
@@ -124,24 +127,23 @@ class KeepAlive:
 
     async def _renew(self, name: str, uid: str, period: timedelta, max_shutdown_time: datetime | None) -> None:
         interval = period.total_seconds() / _RENEWALS_PER_PERIOD
-        pause = interval
+        is_retrying = False
         while True:
-            await asyncio.sleep(pause)
+            await asyncio.sleep(_RETRY_SECONDS if is_retrying else interval)
             try:
                 async with self._slots, self._lock_for(uid), asyncio.timeout(interval):
-                    await self._ensure_checked()
+                    await self._check_permission_and_clock_if_due()
                     spec = {"lifetime": {"shutdownTime": self._next_shutdown_time(period, max_shutdown_time)}}
                     await self._requests.patch(self._namespace, name, uid, spec, needs_slot=False)
-                pause = interval
+                is_retrying = False
             except SandboxNotFound:
                 return
             except (SandberthError, TimeoutError) as error:
-                is_first_failure = pause == interval
-                if is_first_failure:
+                if not is_retrying:
                     LOG.warning("Sandbox %s could not be kept alive, retrying: %s", name, str(error) or "no response")
-                pause = _RETRY_SECONDS
+                is_retrying = True
 
-    async def _ensure_checked(self) -> None:
+    async def _check_permission_and_clock_if_due(self) -> None:
         """Check that the user may patch Sandboxes, and measure the local clock's offset from the API server's.
 
         This happens at most once a minute. Concurrent calls share one check.

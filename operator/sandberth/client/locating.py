@@ -80,21 +80,22 @@ class Locator:
             pod = await self._find(snapshot)
             return await request(pod)
         except SandboxNotFound as error:
-            # Looking again helps only if the Sandbox was stale. After a warm start, `_find` has read it again itself.
-            was_current = is_refreshed or snapshot.is_warm
-            if pod is None and was_current:
+            # The Sandbox had no Pod, or the request did not find it. Look again, in case there is a newer Pod.
+            had_no_pod = pod is None
+            was_current = is_refreshed or snapshot.is_warm  # After a warm start, `_find` refreshes it itself.
+            if had_no_pod and was_current:
                 raise
             snapshot = await self.read_sandbox()
-            current = await self._find(snapshot)
-            if current == pod:
+            newest_pod = await self._find(snapshot)
+            if newest_pod == pod:  # It has not been replaced, so a retry would fail too.
                 if snapshot.ending:
                     raise _no_pod_error(snapshot, error.message) from error
                 raise
-        return await request(current)
+        return await request(newest_pod)
 
     async def confirm(self, pod: Pod) -> None:
         """Raise SandboxNotFound if another Pod may have taken the name of `pod` since it was found."""
-        if pod.body is None:
+        if pod.body is None:  # The user may not read Pods, so only the status can show a replacement.
             snapshot = await self.read_sandbox()
             is_replaced = _pod_in_status(snapshot) != pod
         else:
@@ -135,13 +136,15 @@ class Locator:
         deadline = loop_time() + seconds
         tries = 0
         was_warm = snapshot.is_warm
-        # If the claim fails, the Sandbox is no longer warm, and the loop goes on until its next Pod has started.
+        # The status names a warm Pod before the claim has succeeded, so wait until the Sandbox owns that Pod.
+        # If the claim fails, the Sandbox is no longer warm. Then wait until its next Pod has started.
         while snapshot.is_warm or (was_warm and snapshot.status.phase in _NOT_STARTED):
             if snapshot.is_warm:
                 pod = await self._owned_pod(snapshot)
                 if pod is not None:
                     return pod
-            if snapshot.status.phase not in {*_NOT_STARTED, Phase.RUNNING}:
+            may_get_pod = snapshot.status.phase in _NOT_STARTED or snapshot.status.phase is Phase.RUNNING
+            if not may_get_pod:
                 raise _no_pod_error(snapshot)
             if loop_time() >= deadline:
                 raise SandboxNotRunning(namespace, name, f"owns no running Pod after {seconds:g} s; see its conditions")
@@ -157,7 +160,8 @@ class Locator:
             try:
                 return await self._owned_pod(snapshot)
             except Forbidden:
-                if snapshot.unguarded_isolation:
+                # An older operator may have ignored these fields, and only the Pod can show that it has not.
+                if snapshot.unguarded_isolation_fields:
                     raise
                 self._may_read_pods = False
         return _pod_in_status(await self.read_sandbox())

@@ -69,7 +69,7 @@ class Snapshot:
         return has_pool or status.pod_name != self.name
 
     @property
-    def unguarded_isolation(self) -> list[NewField]:
+    def unguarded_isolation_fields(self) -> list[NewField]:
         """Return the fields that isolate the Sandbox, but lack the annotation that makes older operators refuse it."""
         annotations = self.manifest["metadata"].get("annotations") or {}
         spec = self.manifest.get("spec", {})
@@ -78,7 +78,7 @@ class Snapshot:
 
     def check_isolation(self, pod: dict[str, Any]) -> None:
         """Raise InvalidSandbox if an older operator has started the Sandbox's Pod without its network or runtime."""
-        unguarded = self.unguarded_isolation
+        unguarded = self.unguarded_isolation_fields
         if NETWORK in unguarded and names.NETWORK_LABEL not in pod["metadata"].get("labels", {}):
             field = NETWORK
             fault = "is open"
@@ -184,7 +184,8 @@ class Snapshot:
         state = str(status.phase or "Pending")
         if status.node_name:
             state += f" on {status.node_name}"
-        text = f"is not {milestone} after {seconds:g} s but {state}: {_joined(reason, message)}".rstrip(": ")
+        text = f"is not {milestone} after {seconds:g} s but {state}: {_joined(reason, message)}"
+        text = text.rstrip(": ")  # Drop the colon if no reason follows it.
         error_class = SandboxTimeout if milestone == "finished" else SandboxNotReady
         return error_class(self.namespace, self.name, text, reason=reason, message=message)
 

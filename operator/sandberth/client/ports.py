@@ -118,10 +118,11 @@ class Ports:
 
     async def _explain(self, failure: str) -> str:
         """Add the Pod's runtime class to a failure that the node reported, because the class may be the cause."""
-        if not await self._read_runtime_class():
+        runtime_class = await self._read_runtime_class()
+        if not runtime_class:
             return failure
         return (
-            f"{failure}, or the Pod's runtimeClassName {self._runtime_class} does not support port forwarding; "
+            f"{failure}, or the Pod's runtimeClassName {runtime_class} does not support port forwarding; "
             "with gVisor or Kata, connect with a command in the Sandbox, or to its Pod's IP address from inside the "
             "cluster"
         )
@@ -184,6 +185,7 @@ async def _receive(socket: PingingWebSocket, writer: asyncio.StreamWriter, sendi
     """Copy data to the local connection until the websocket ends. Return the node's failure, if it reports one."""
     opened: set[bytes] = set()
     while True:
+        # Check this before waiting, so that a full `_LINGER_SECONDS` pass after the local program has stopped sending.
         is_half_closed = sending.done()
         try:
             message = await socket.receive(_LINGER_SECONDS)

@@ -63,6 +63,7 @@ def _fields_of_causes(error: ApiError) -> dict[str, str]:
         field = str(cause.get("field") or "")
         raw_message = str(cause.get("message") or "").strip()
         message = _INVALID_VALUE.sub("", raw_message)
+        # The API server uses the field "<nil>" for general remarks, such as that some rules were not checked.
         if not message or field == "<nil>":
             continue
         if field not in fields:
@@ -79,7 +80,7 @@ def explain_outdated(fields: Mapping[str, str]) -> Mapping[str, str]:
     for new_field in NEW_FIELDS:
         if f'unknown field "{new_field.path}"' in text:
             outdated[new_field.path] = f"the cluster's CRDs do not know this field; {_UPGRADE}"
-        elif f"[{new_field.annotation}]" in text:
+        elif f"[{new_field.annotation}]" in text:  # An older operator names the unknown annotation in this form.
             outdated[new_field.path] = OUTDATED_OPERATOR
     return outdated or fields
 

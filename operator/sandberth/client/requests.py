@@ -29,8 +29,8 @@ from sandberth.kube.newfields import FIELD_ANNOTATIONS, NewField, required_by
 T = TypeVar("T")
 
 LOG = logging.getLogger(__name__)
-# Watches, logs and commands do not count. A higher limit adds no throughput and delays the operator
-# (docs/performance.md).
+# More concurrent requests would add no throughput, and would delay the operator (docs/performance.md).
+# Watches, logs and commands do not count towards this limit.
 _MAX_CONCURRENT_REQUESTS = 16
 _LOGIN_RETRY_SECONDS = 3.0  # Retry rejected credentials only briefly, because retries rarely fix them.
 # After a change of network the open connections fall silent, while new ones work. So the first try gets only this long.
@@ -45,7 +45,7 @@ class Requests:
     def __init__(self, access: ClusterAccess, *, timeout_seconds: float) -> None:
         self.access = access
         self.timeout_seconds = timeout_seconds
-        self._connection = Connection(access, connections=0, timeout_seconds=timeout_seconds)
+        self._connection = Connection(access, connections=0, timeout_seconds=timeout_seconds)  # 0 means unlimited.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_logged_in = False
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT_REQUESTS)
@@ -192,30 +192,34 @@ class Requests:
             self._has_logged_in = True
         loop = asyncio.get_running_loop()
         failures = 0
-        began_at = inf  # Becomes the time at which the first try got its slot.
+        began_at: float | None = None  # When the first try got its slot.
         has_time_for_second_try = self.timeout_seconds > 2 * _FIRST_TRY_SECONDS
         max_try_seconds = _FIRST_TRY_SECONDS if has_time_for_second_try else inf
         while True:
             slot = self._slots if needs_slot else nullcontext()
             try:
                 async with slot:
-                    began_at = min(began_at, loop.time())
+                    got_slot_at = loop.time()
+                    if began_at is None:
+                        began_at = got_slot_at
                     deadline = began_at + self.timeout_seconds
+                    login_deadline = min(deadline, began_at + _LOGIN_RETRY_SECONDS)
                     try_ends_at = min(deadline, loop.time() + max_try_seconds)
                     async with asyncio.timeout_at(try_ends_at):
                         return await request(connection)
             except TimeoutError as error:
                 connection.retire_connections()
-                if try_ends_at == deadline:
+                is_out_of_time = try_ends_at == deadline
+                if is_out_of_time:
                     raise Unreachable(verb, f"{resource} in namespace {namespace}", error) from error
-                max_try_seconds = inf
+                max_try_seconds = inf  # The next try uses a new connection, and may take all the remaining time.
                 pause = 0.0
             except (ApiError, Unreachable) as error:
                 failures += 1
                 pause = client_pause(error, failures)
                 is_refused = isinstance(error, ApiError) and error.is_definite_refusal
                 is_unauthorized = isinstance(error, ApiError) and error.status == 401
-                retry_until = min(deadline, began_at + _LOGIN_RETRY_SECONDS) if is_unauthorized else deadline
+                retry_until = login_deadline if is_unauthorized else deadline
                 if is_refused or loop.time() + pause > retry_until:
                     raise self.translate_error(error, verb, resource, namespace, name) from error
                 LOG.debug("%s %s: %s; next try in %.1f s", verb, resource, error, pause)
@@ -233,9 +237,9 @@ class Requests:
         if error.reason == "Forbidden" or (error.status == 403 and not error.reason):
             return Forbidden(error, verb, resource, namespace)
         if error.not_found and resource == SANDBOXES:
-            if not error.is_absence:
+            if not error.is_absence:  # The response names no missing object, so the path itself is unknown.
                 return NotServed(error, self.access.server)
-            if not is_creation:
+            if not is_creation:  # For a create, it is the namespace that is missing.
                 return SandboxNotFound(namespace, name, "does not exist", reason="NotFound", message=error.message)
         return error
 
@@ -243,8 +247,8 @@ class Requests:
 def _field_unknown_to_policy(body: dict[str, Any], error: InvalidSandbox) -> NewField | None:
     """Return the new field for which an older admission policy has rejected a Sandbox, or None for other errors.
 
-    Such a policy rejects the field's annotation with a misleading message. It does not say which annotation, but it
-    certainly lacks the newest field.
+    Such a policy rejects the field's annotation with a misleading message. It does not say which annotation, so blame
+    the newest field that the Sandbox uses: a policy that predates any of them also predates that one.
     """
     annotations = body["metadata"].get("annotations", ())
     reserved = {key for key in annotations if key.startswith(PREFIX)}
@@ -252,4 +256,5 @@ def _field_unknown_to_policy(body: dict[str, Any], error: InvalidSandbox) -> New
         return None
     if PREFIX not in error.fields.get("metadata.annotations", ""):
         return None
-    return required_by(reserved)[-1]
+    oldest_first = required_by(reserved)
+    return oldest_first[-1]

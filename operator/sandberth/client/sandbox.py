@@ -34,7 +34,7 @@ _LONG_AGO = "2000-01-01T00:00:00Z"  # Setting this shutdown time ends a Sandbox 
 
 
 class _Deadline(NamedTuple):
-    """When a wait times out by the event loop's clock, and the limit that its error then names."""
+    """When a wait times out by the event loop's clock, and the limit that its error then names. Sorts by `at`."""
 
     at: float | None
     limit_seconds: float
@@ -144,18 +144,19 @@ class AsyncSandbox:
         unplaced_since = began_at
         async with self._shared_watch.subscribe(self.name) as mailbox:
             while True:
+                # `timeout` limits the whole wait, and `placed_within` each period without a node.
                 was_placed = self._snapshot.is_placed()
                 deadlines = []
                 if timeout is not None:
                     deadlines.append(_Deadline(began_at + timeout, timeout))
                 if placed_within is not None and not was_placed:
                     deadlines.append(_Deadline(unplaced_since + placed_within, placed_within))
-                deadline = min(deadlines, default=_NO_DEADLINE)
+                earliest = min(deadlines) if deadlines else _NO_DEADLINE
                 try:
-                    async with asyncio.timeout_at(deadline.at):
+                    async with asyncio.timeout_at(earliest.at):
                         self._snapshot = await self._next_snapshot(mailbox)
                 except TimeoutError as error:
-                    raise self._timeout_error(until, deadline.limit_seconds) from error
+                    raise self._timeout_error(until, earliest.limit_seconds) from error
                 if was_placed:  # If the Sandbox has just lost its node, `placed_within` starts again.
                     unplaced_since = loop_time()
                 if self._snapshot.has_reached(until):
@@ -258,8 +259,8 @@ class AsyncSandbox:
         `detach` only starts the command, as `docker exec --detach` does. It gets no input, and prints to the
         container's log if its user may.
 
-        A `resumable` command goes on after a broken connection, and the call returns its whole output. That is the
-        default without a timeout, or with one of more than a minute. Any other command is killed then.
+        If the connection breaks, a `resumable` command goes on and the call returns its whole output. Any other command
+        is killed. By default a command is resumable if it has no timeout, or one of more than a minute.
 
         Raises CommandFailed (with `check`), ExecTimeout, OutputTooLarge, SandboxEnded, ExecInterrupted, CwdUnavailable,
         UserUnavailable, SandboxNotRunning, SandboxNotFound and Forbidden.
@@ -267,12 +268,13 @@ class AsyncSandbox:
         check_byte_limit("max_output_bytes", max_output_bytes)
         if detach and stdin is not None:
             raise ValueError("stdin cannot be combined with detach; write the input to a file")
-        content = None if stdin is None else bytes_of("stdin", stdin)
-        checked = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
+        input_bytes = None if stdin is None else bytes_of("stdin", stdin)
+        command_spec = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
         if resumable is None:
-            resumable = checked.timeout_seconds is None or checked.timeout_seconds > EXEC_SECONDS
-        checked = replace(checked, stdin=content is not None, input=content, detach=detach, is_resumable=resumable)
-        result = await self._executor.run(checked, max_output_bytes, truncate=truncate)
+            resumable = command_spec.timeout_seconds is None or command_spec.timeout_seconds > EXEC_SECONDS
+        has_input = input_bytes is not None
+        command_spec = replace(command_spec, stdin=has_input, input=input_bytes, detach=detach, is_resumable=resumable)
+        result = await self._executor.run(command_spec, max_output_bytes, truncate=truncate)
         return result.check() if check else result
 
     def process(
@@ -293,8 +295,8 @@ class AsyncSandbox:
         At most a few hundred KiB of output are buffered. Leaving the block kills a running command.
         `tty` gives the command a terminal, which has only stdout. `lossless` has no effect, because no output is lost.
         """
-        checked = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
-        return self._executor.process(replace(checked, stdin=stdin, tty=tty))
+        command_spec = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
+        return self._executor.process(replace(command_spec, stdin=stdin, tty=tty))
 
     def _container(self, name: str | None) -> str:
         return self._snapshot.container if name is None else name

@@ -39,6 +39,7 @@ class Sockets:
 
         The request itself must have no effect, because the caller may repeat it in the Sandbox's next Pod.
         """
+        # A temporary stack closes the socket at once if `confirm` fails. Otherwise the caller's stack takes it over.
         async with AsyncExitStack() as unconfirmed:
             socket = await self.open(unconfirmed, pod, subresource, query)
             await self.locator.confirm(pod)
@@ -67,6 +68,7 @@ class Sockets:
                         failures += 1
                         last_error = error
                         await asyncio.sleep(client_pause(error, failures))
+                    # Before the next try, check that no other Pod has taken the name during the pause.
                     await self.locator.confirm(pod)
         except TimeoutError as error:
             raise Unreachable("GET", path, last_error or error) from error

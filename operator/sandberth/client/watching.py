@@ -79,7 +79,7 @@ class Mailbox:
         await self._arrival.wait()
         if self._error is not None:
             raise self._error
-        update = self._update or READ_AGAIN
+        update = self._update or READ_AGAIN  # `put` has set an update, but the type checker cannot know that.
         self._update = None
         self._arrival.clear()
         return update
@@ -107,7 +107,8 @@ class SharedWatch:
         self._task: asyncio.Task[None] | None = None
         self._position: str | None = None  # The resourceVersion from which the watch resumes.
         self._watched_name: str | None = None  # Set only while the open watch is limited to one Sandbox.
-        self._watch_timeout = asyncio.Timeout(None)  # Has no deadline. Giving it one interrupts the open watch.
+        # The open watch runs in this timeout. It has no deadline, and serves only to interrupt the watch.
+        self._interrupter = asyncio.Timeout(None)
         self.last_error: str | None = None  # The error that keeps the watch from connecting, or None.
         self._rng = Random()
 
@@ -123,12 +124,10 @@ class SharedWatch:
         if self._task is None or self._task.done():
             self._position = None
             self._task = asyncio.create_task(self._run())
-        elif self._position is not None:
+        # A watch without a position sends READ_AGAIN to all mailboxes once it has one; see `_ensure_position`.
+        if self._position is not None:
             if self._watched_name is not None and self._watched_name != name:
-                self._watched_name = None
-                # The open watch covers only one Sandbox, and not the one requested now. End the watch, so that it is
-                # reopened for the whole namespace.
-                self._watch_timeout.reschedule(0)
+                self._widen()
             mailbox.put(READ_AGAIN)
         try:
             yield mailbox
@@ -144,6 +143,11 @@ class SharedWatch:
         self._task = None
         if task is not None:
             await cancel(task)
+
+    def _widen(self) -> None:
+        """Interrupt the open watch of a single Sandbox, so that it is reopened for the whole namespace."""
+        self._watched_name = None
+        self._interrupter.reschedule(0)  # A deadline in the past raises TimeoutError in `_watch_until_widened`.
 
     def _all_mailboxes(self) -> list[Mailbox]:
         return [mailbox for mailboxes in self._mailboxes.values() for mailbox in mailboxes]
@@ -200,8 +204,8 @@ class SharedWatch:
         if len(self._mailboxes) == 1:
             self._watched_name = next(iter(self._mailboxes))
         try:
-            async with asyncio.timeout(None) as timeout:
-                self._watch_timeout = timeout
+            async with asyncio.timeout(None) as interrupter:
+                self._interrupter = interrupter
                 await self._watch(connection)
         except TimeoutError:
             return True

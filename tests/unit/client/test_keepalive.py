@@ -47,7 +47,7 @@ async def test_delayed_keep_alive_renewal_cannot_undo_a_later_extension_of_the_s
     requests = SlowRequests()
     tasks = Tasks()
     keep_alive = KeepAlive(requests, tasks, "default")
-    await keep_alive.create(SANDBOX, timedelta(seconds=3), is_relative=False)
+    await keep_alive.create(SANDBOX, timedelta(seconds=3), uses_local_clock=False)
     await requests.is_delaying.wait()
 
     changing = asyncio.create_task(keep_alive.take_over(SANDBOX, timedelta(hours=1)))
