@@ -100,8 +100,8 @@ class SandboxController:
     def resync(self) -> None:
         """Queue every Sandbox, also deleted ones that left a Pod, and from now on each one that changes."""
         self._triggers.activate()
-        oldest_first = sorted(self._state.stores.sandboxes, key=lambda seen: seen.resource_version)
-        for seen in oldest_first:
+        by_last_change = sorted(self._state.stores.sandboxes, key=lambda seen: seen.resource_version)
+        for seen in by_last_change:
             self.queue.add(seen.uid)
         for owner_uid in self._state.pods_of:
             self.queue.add(owner_uid)
@@ -113,7 +113,8 @@ class SandboxController:
         """Work until cancelled. Creates, statuses and deletes have separate lanes, so none blocks the others.
 
         Creates get the most slots, because a busy API server serves each kind in proportion to its requests. Writes
-        of the phase Starting get the fewest, because they matter least and are soon outdated.
+        of the phase Starting get the fewest, because they matter least and are soon outdated. Hand-overs of claimed
+        warm Pods have an equally small lane of their own.
         """
         concurrency = self._state.settings.concurrency
         some_slots = max(1, concurrency // 4)
@@ -217,8 +218,8 @@ class SandboxController:
         if step not in _WAITING_STEPS:
             self.waits.stop_waiting(work)
         match step, attempt.pod:
-            case Step.PLACE, unbound:
-                answer = await self._placer.place(work, unbound)
+            case Step.PLACE, _:
+                answer = await self._placer.place(work, unbound=attempt.pod)
                 return await self._advance_if_pod(work, answer)
             case Step.RESEND, _:
                 return await self._resend(work)
@@ -232,8 +233,8 @@ class SandboxController:
                 if not await self._can_trust(work, attempt):
                     return REQUEUE
                 return await self._pods.record_end(work, pod)
-            case Step.RECORD_LOSS, last:
-                return await self._lifetime.record_loss(work, last)
+            case Step.RECORD_LOSS, _:
+                return await self._lifetime.record_loss(work, last=attempt.pod)
             case Step.WITHDRAW, PodFacts() as pod:
                 return await self._lifetime.withdraw(work, pod, pod_exists=attempt.pod_exists)
             case Step.DELETE_POD, PodFacts() as pod:
@@ -277,7 +278,7 @@ class SandboxController:
 
     async def _hand_over(self, work: Work, attempt: Attempt) -> Result:
         result = await self._claims.complete(work)
-        if result is None:
+        if result is None:  # The warm Pod is gone or unusable.
             return await self._advance(work, Attempt(Stage.MISSING, attempt.pod))
         return result
 
@@ -289,17 +290,17 @@ class SandboxController:
 
     async def _follow(self, work: Work, pod: PodFacts) -> Result:
         """Follow a Pod, unless it is unschedulable and a pool now offers a better start."""
-        outcome = await self._claims.reconsider(work, pod)
-        if isinstance(outcome, Ending):
-            return await self._lifetime.end_attempt(work, outcome, pod)
+        ending_or_recheck = await self._claims.reconsider(work, pod)
+        if isinstance(ending_or_recheck, Ending):
+            return await self._lifetime.end_attempt(work, ending_or_recheck, pod)
         follow_result = await self._pods.follow(work, pod)
         remind_result = await self._claims.remind_kubelet(work, pod)
-        return min(outcome, follow_result, remind_result)
+        return min(ending_or_recheck, follow_result, remind_result)
 
     async def _resume(self, work: Work, attempt: Attempt) -> Result:
-        waiting = await self._lifetime.wait_for_old_pod(work)
-        if waiting is not None:
-            return waiting
+        recheck = await self._lifetime.prepare_resume(work)
+        if recheck is not None:  # The old Pod is still there.
+            return recheck
         return await self._carry_out(Step.PLACE, work, attempt)
 
     async def _clean_up_finished(self, work: Work, attempt: Attempt) -> Result:
@@ -375,9 +376,10 @@ class SandboxController:
                 # A binding is not repeated while its Pod exists. Deleting that Pod settles it.
                 pod = await self._adopt_cached_pod(uid, attempts, pod)
             if pod is None and attempts.open_request is not None:
-                pod, result = await self._settle_request(uid, attempts)
-                if pod is None and attempts.open_request is not None:
-                    return result
+                pod, retry = await self._settle_request(uid, attempts)  # Any response closes the request.
+                is_still_unanswered = pod is None and attempts.open_request is not None
+                if is_still_unanswered:
+                    return retry
         if pod is None:
             self.waits.forget(uid)
             self.notes.pop(uid, None)

@@ -42,7 +42,9 @@ class Remover:
             return await self.remove(work, pod, only_if_unchanged=True)
         node = self._state.fleet.by_name(pod.node_name)
         is_node_ready = node is not None and node.facts.ready
-        if pod.lacks_network and pod.start_failure and is_node_ready:
+        has_failed_setup = pod.lacks_network and bool(pod.start_failure)
+        # A node that is not ready may have started the Pod without reporting it.
+        if has_failed_setup and is_node_ready:
             await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version, at_once=True)
         return DONE
 

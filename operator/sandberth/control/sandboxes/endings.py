@@ -35,10 +35,10 @@ class Cause(Enum):
 class _Next(Enum):
     SUCCEED = auto()
     FAIL = auto()
-    WAIT = auto()
-    RETRY = auto()
-    RECOVER = auto()  # Retry, unless the Sandbox has `recovery: Never`.
-    MOVE = auto()  # Retry, but wait if the Sandbox has `recovery: Never`.
+    WAIT = auto()  # Keep the Pod, whose kubelet may yet start it.
+    RETRY = auto()  # Begin another attempt.
+    RECOVER = auto()  # RETRY, or FAIL if the Sandbox has `recovery: Never`.
+    MOVE = auto()  # RETRY, or WAIT if the Sandbox has `recovery: Never`.
 
 
 class _Rule(NamedTuple):
@@ -122,7 +122,9 @@ def may_have_run(pod: PodFacts) -> bool:
 def cause_of(pod: PodFacts) -> Cause:  # noqa: PLR0911 - Each cause has its own return.
     """Return what has ended a terminal Pod. The phase comes last, because a stopped program may exit with 0."""
     if pod.message.startswith(REJECTION_PREFIX):
-        return Cause.START_FAILED if pod.reason in _REJECTED_EVERYWHERE and not pod.ran else Cause.REJECTED
+        if pod.reason in _REJECTED_EVERYWHERE and not pod.ran:
+            return Cause.START_FAILED  # Other nodes probably reject it too, so its tries must be limited.
+        return Cause.REJECTED
     if pod.reason == "Evicted" and OWN_DISK_LIMIT.match(pod.message):
         return Cause.OWN_FAULT
     if pod.message.startswith(LOW_ON_RESOURCE) or pod.disruption_message.startswith(LOW_ON_RESOURCE):

@@ -21,10 +21,10 @@ def report_long_waits(state: State, phase_counts: PhaseCounts) -> None:
     now_s = state.now_s()
     for uid, reason in phase_counts.overdue(REPORT_AFTER_SECONDS):
         seen = state.stores.sandboxes.get(uid)
-        if seen is not None and not state.events.allows(reference_to(seen), reason, now_s):
-            continue
-        phase_counts.mark_reported(uid, reason)
-        if seen is not None:
+        if seen is None:
+            phase_counts.mark_reported(uid, reason)  # The Sandbox is gone, so there is nothing to report.
+        elif state.events.allows(reference_to(seen), reason, now_s):
+            phase_counts.mark_reported(uid, reason)
             state.events.record(state.metrics, now_s, reference_to(seen), reason, _wait_message(seen))
 
 

@@ -40,6 +40,10 @@ class _Listing:
     next_s: float = -inf  # When the namespace's Events may be listed again. It is infinite while they are being listed.
     messages: Mapping[str, str] = field(default_factory=dict)  # The kubelet's message for each evicted Pod's UID.
 
+    def covers(self, ended_s: float) -> bool:
+        """Return whether the list began late enough to show the eviction of a Pod that ended at this time."""
+        return self.began_s >= ended_s
+
 
 class Evictions:
     """Checks whether a Pod that seems to have ended by itself was evicted."""
@@ -49,7 +53,7 @@ class Evictions:
         self._listings: dict[str, _Listing] = {}
         self._has_warned = False
 
-    async def reveal(self, work: Work, pod: PodFacts) -> PodFacts | Result:
+    async def with_true_cause(self, work: Work, pod: PodFacts) -> PodFacts | Result:
         """Return a terminal Pod with the cause that its status hides, if any, or when to ask again."""
         if _may_hide_eviction(pod, work.sandbox.spec):
             ended_s = work.notes.pod.ended.start(pod.uid, work.now_s)
@@ -66,21 +70,25 @@ class Evictions:
 
     async def _list_since(self, work: Work, namespace: str, ended_s: float) -> Mapping[str, str] | Result:
         """Return the evictions from a list that began after a Pod had ended, or else when to ask again."""
-        listing = self._listings.get(namespace)
-        if listing is None:
-            oldest_s = work.now_s - _GIVE_UP_SECONDS
-            self._listings = {key: each for key, each in self._listings.items() if each.next_s > oldest_s}
-            listing = _Listing()
-            self._listings[namespace] = listing
-        if listing.began_s < ended_s and listing.next_s <= work.now_s:
+        listing = self._ensure_listing(namespace, work.now_s)
+        may_list_again = listing.next_s <= work.now_s
+        if may_list_again and not listing.covers(ended_s):
             await self._refresh(namespace, listing)
         has_timed_out = work.now_s - ended_s >= _GIVE_UP_SECONDS
-        if listing.began_s >= ended_s or has_timed_out:
+        if listing.covers(ended_s) or has_timed_out:
             return listing.messages
         is_being_listed = listing.next_s == inf
         pause = _POLL_SECONDS if is_being_listed else listing.next_s - self._state.now_s()
         seconds_left = ended_s + _GIVE_UP_SECONDS - work.now_s
         return Result(min(pause, seconds_left))
+
+    def _ensure_listing(self, namespace: str, now_s: float) -> _Listing:
+        if namespace not in self._listings:
+            # Drop the listings that have been idle for long, so that those of deleted namespaces do not pile up.
+            oldest_s = now_s - _GIVE_UP_SECONDS
+            self._listings = {key: each for key, each in self._listings.items() if each.next_s > oldest_s}
+            self._listings[namespace] = _Listing()
+        return self._listings[namespace]
 
     async def _refresh(self, namespace: str, listing: _Listing) -> None:
         began_s = self._state.now_s()

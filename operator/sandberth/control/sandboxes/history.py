@@ -42,7 +42,7 @@ class History:
     def _remember(self, uid: str, pod: PodFacts) -> None:
         seen = self._stores.sandboxes.get(uid)
         if seen is None or seen.phase not in _FINAL_PHASES:
-            self._by_sandbox[uid] = with_earlier(pod, self.last_pod(uid))
+            self._by_sandbox[uid] = with_history(pod, self.last_pod(uid))
 
     def _handle_sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         if new is None and old is not None:
@@ -51,7 +51,7 @@ class History:
             self.forget(new.uid)
 
 
-def with_earlier(pod: PodFacts, earlier: PodFacts | None) -> PodFacts:
+def with_history(pod: PodFacts, earlier: PodFacts | None) -> PodFacts:
     """Add what an earlier version of a Pod has shown. Any run counts, and so does the first report of an end."""
     if earlier is None or earlier is pod or earlier.uid != pod.uid:
         return pod
@@ -83,7 +83,7 @@ def with_runs(pod: PodFacts, *, ran: bool, main_ran: bool) -> PodFacts:
     return pod
 
 
-def with_own_end(pod: PodFacts, spec: SandboxSpec) -> PodFacts:
+def with_sidecars_ignored(pod: PodFacts, spec: SandboxSpec) -> PodFacts:
     """Judge a Pod's end by the containers that its Sandbox asked for, and not by an injected sidecar."""
     if not pod.exits:
         return pod
@@ -91,16 +91,17 @@ def with_own_end(pod: PodFacts, spec: SandboxSpec) -> PodFacts:
     own = [each for each in pod.exits if each.container in own_names]
     if len(own) < len(own_names):
         return pod
-    is_outlived = all(each.is_outlived for each in own)
-    if not pod.terminal and not is_outlived:
-        return pod  # Everything has ended, so the kubelet is about to say why.
+    # All of the Sandbox's own containers have ended, so any container that outlived them is a sidecar.
+    is_outlived_by_sidecar = all(each.is_outlived for each in own)
+    if not pod.terminal and not is_outlived_by_sidecar:
+        return pod  # No sidecar holds the Pod up, so its kubelet is about to report the end, and why.
     is_voluntary = all(each.is_voluntary for each in own) and pod.disruption not in _ENDING_DISRUPTIONS
     pod = replace(pod, ended_by_itself=is_voluntary)
-    if not pod.terminal:
+    if not pod.terminal:  # Only a sidecar still runs, so treat the Pod as ended.
         return replace(_with_result_of(own, pod), has_sidecar_left=True)
     sidecar_names = {each.container for each in pod.exits} - own_names
     is_blamed_on_sidecar = pod.exit_container in sidecar_names and not pod.reason
-    if is_blamed_on_sidecar and (is_outlived or pod.deleting):
+    if is_blamed_on_sidecar and (is_outlived_by_sidecar or pod.deleting):
         return _with_result_of(own, pod)  # The sidecar has failed after the program's end, or was stopped.
     return pod
 

@@ -45,8 +45,10 @@ class Lifetime:
             return await self.finish(work, outcome, pod)
         number = work.last_attempt if pod is None else work.number_of(pod)
         if outcome.reason is not PlacedReason.POD_LOST:
+            # The node is excluded now. If no other is left, the status explains the wait with this message.
             work.notes.excluded.last_message = outcome.message
         elif ending.cause is not Cause.WITHDRAWN:
+            # Repeated losses cause a backoff. A Pod that the operator itself has withdrawn is no loss.
             work.notes.backoff.count_loss(number, work.now_s, self._state.rng)
         return await self._writer.write_attempt_ended(work, number, outcome, ending.cause)
 
@@ -123,15 +125,17 @@ class Lifetime:
         return await self._remover.remove(work, pod)
 
     def _start_ttl(self, work: Work) -> float:
-        """Start the TTL once and return its start on the operator's clock. finishedAt may come from a skewed clock.
+        """Start the TTL once, and return its start on the operator's clock.
 
-        Any age beyond the largest clock skew counts, so that frequent operator restarts cannot extend the TTL forever.
+        It starts when this process first sees the Sandbox finished, because the time in the status may come from a
+        skewed clock. But frequent restarts must not extend it forever, so any age that no skew can explain counts.
         """
-        if work.notes.ended_s is None:
+        if work.notes.ttl_began_s is None:
             finished = work.status.condition(SandboxCondition.FINISHED)
-            age = 0.0 if finished is None else (work.now - finished.last_transition_time).total_seconds()
-            work.notes.ended_s = work.now_s - max(0.0, age - _MAX_CLOCK_SKEW_SECONDS)
-        return work.notes.ended_s
+            stated_age = 0.0 if finished is None else (work.now - finished.last_transition_time).total_seconds()
+            certain_age = max(0.0, stated_age - _MAX_CLOCK_SKEW_SECONDS)
+            work.notes.ttl_began_s = work.now_s - certain_age
+        return work.notes.ttl_began_s
 
     async def suspend(self, work: Work, attempt: Attempt) -> Result:
         """Close the attempt, and then delete its Pod.
@@ -145,30 +149,28 @@ class Lifetime:
         work.notes.reset_for_suspension()
         if attempt.existing_pod is not None:
             return await self._remover.remove(work, attempt.existing_pod)
-        self._discard_warm_pod(work)
+        if (warm_pod := self._warm_pod_being_claimed(work)) is not None:
+            self._state.warm.discard(warm_pod.uid)
         return DONE
 
-    async def wait_for_old_pod(self, work: Work) -> Result | None:
+    async def prepare_resume(self, work: Work) -> Result | None:
         """Return when a resumed Sandbox should look again, or None if no Pod from before its suspension is left."""
         if not await self._reader.confirm_pod_gone(work):
             return Result(_RECHECK_SECONDS)
-        is_warm_pod_alive = self._discard_warm_pod(work)
-        if is_warm_pod_alive:
+        if (warm_pod := self._warm_pod_being_claimed(work)) is not None:
+            # Wait until the pool has deleted it, because a delayed patch could still hand it over to the Sandbox.
+            self._state.warm.discard(warm_pod.uid)
             return Result(_RECHECK_SECONDS)
         # Restart the measurement of start latency, so that it leaves out the time spent suspended.
         work.notes.attempts.first_seen_s = work.now_s
         return None
 
-    def _discard_warm_pod(self, work: Work) -> bool:
-        """Have the pool delete the warm Pod that a suspended Sandbox was claiming.
-
-        Return whether that Pod is still alive, in which case a delayed patch could still hand it over to the Sandbox.
-        """
+    def _warm_pod_being_claimed(self, work: Work) -> PodFacts | None:
+        """Return the warm Pod that a Sandbox was claiming when it was suspended, if that Pod is still alive."""
         placement = work.status.placement
         if placement is None:
-            return False
+            return None
         pod = self._state.warm.pods.get(placement.pod_uid or "")
         if pod is None or pod.deleting or pod.namespace != work.sandbox.namespace:
-            return False
-        self._state.warm.discard(pod.uid)
-        return True
+            return None
+        return pod

@@ -28,25 +28,24 @@ def terminal_ending(pod: PodFacts, spec: SandboxSpec, fleet: Fleet, *, failed_st
     ran = may_have_run(pod)
     node = pod.node_name
     is_lost = cause in {Cause.LOST, Cause.NODE_RAN_SHORT}
-    why = loss_message(pod) if is_lost or pod.reason else exit_message(pod)
+    details = loss_message(pod) if is_lost or pod.reason else exit_message(pod)
     advice = _eviction_advice(pod, spec) or _oom_advice(pod, spec, fleet) or _architecture_advice(pod, spec, fleet)
     if advice:
-        why = f"{why.rstrip('. ')}; {advice}"
+        details = f"{details.rstrip('. ')}; {advice}"
     if cause is Cause.NODE_RAN_SHORT and is_last_try:
         what = f"{MAX_EVICTIONS} Pods were evicted; the last on {node}"
     elif is_last_try and failed_starts > 1:
         what = f"{failed_starts} Pods failed before they ran; the last on {node}"
     elif is_last_try or cause in {Cause.COMPLETED, Cause.OWN_FAULT}:
-        what = why
-        why = ""
+        # The Sandbox finishes with this one Pod, so how it ended is the whole message.
+        return Ending(cause, ran, what=details, is_last_try=is_last_try)
     elif cause is Cause.START_FAILED and pod.start_failure:
-        what = f"unable to start on {node}"
-        why = pod.start_failure
+        return Ending(cause, ran, what=f"unable to start on {node}", why=pod.start_failure)
     elif cause in {Cause.START_FAILED, Cause.REJECTED} and not ran:
         what = f"rejected by {node}"
     else:
         what = f"the Pod was lost on {node}"
-    return Ending(cause, ran, what, why, is_last_try)
+    return Ending(cause, ran, what, why=details, is_last_try=is_last_try)
 
 
 def missing_ending(status: SandboxStatus, last: PodFacts | None, why: str) -> Ending:
@@ -116,9 +115,9 @@ def _eviction_advice(pod: PodFacts, spec: SandboxSpec) -> str:
     message = pod.message or pod.disruption_message
     disk_field = "the ephemeral-storage limits in podTemplate" if spec.pod_template else "resources.ephemeralStorage"
     if message.startswith(f"{LOW_ON_RESOURCE}memory"):
-        reserved = f"{bytes_text(pod.requests.memory_bytes)} of" if pod.requests.memory_bytes else "no"
+        reserved = f"{bytes_text(pod.requests.memory_bytes)} of memory" if pod.requests.memory_bytes else "no memory"
         field = "the memory requests in podTemplate" if spec.pod_template else "resources.memory"
-        return f"it had reserved {reserved} memory, so raise {field}"
+        return f"it had reserved {reserved}, so raise {field}"
     if message.startswith(f"{LOW_ON_RESOURCE}ephemeral-storage") and not pod.main_ran:
         return "it had not started, and no reservation covers images, so its nodes need larger disks"
     if message.startswith(f"{LOW_ON_RESOURCE}ephemeral-storage"):
@@ -161,7 +160,8 @@ def _architecture_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:
     own = node.facts.labels.get(ARCHITECTURE_LABEL)
     if own is None:
         return ""
-    is_mixed_cluster = any(each.facts.labels.get(ARCHITECTURE_LABEL, own) != own for each in fleet.nodes.values())
+    architectures = (each.facts.labels.get(ARCHITECTURE_LABEL) for each in fleet.nodes.values())
+    is_mixed_cluster = any(other is not None and other != own for other in architectures)
     if not is_mixed_cluster:
         return ""
     return f"it ended at once on {own}, so if its image is for another architecture, set placement.architecture"

@@ -21,20 +21,21 @@ class PlacingNotes:
     root_is_forbidden: bool = False  # True once Pod Security has rejected the Sandbox's Pod for running as root.
     has_rebuilt_pod: bool = False  # True once its Pod was rebuilt immediately after a rejection that may be avoidable.
     has_replaced_ineffective_pod: bool = False  # True once its unbound Pod was replaced for failing to get a node.
-    waits_since_s: float | None = None
-    dry_run: tuple[str, PodFacts | None] | None = None  # What its Pod was made from, and what admission made of it.
+    waiting_since_s: float | None = None
+    dry_run_pod: PodFacts | None = None  # Its Pod as the last dry run returned it, with the changes of admission.
+    dry_run_source: str = ""  # What that Pod was built from, as `source_of` describes it.
 
     def requirements_for(self, generation: int) -> Requirements | None:
         """Return the cached node requirements, or None if they were computed for another generation of the Sandbox."""
         return self.requirements if self.checked_generation == generation else None
 
     def waited_seconds(self, now_s: float) -> float:
-        return 0.0 if self.waits_since_s is None else now_s - self.waits_since_s
+        return 0.0 if self.waiting_since_s is None else now_s - self.waiting_since_s
 
     def forget_requirements(self) -> None:
         """Drop the requirements, which are large and are needed only until there is a Pod."""
         self.requirements = None
-        self.dry_run = None
+        self.dry_run_pod = None
 
 
 @dataclass(slots=True)
@@ -76,7 +77,7 @@ class SandboxNotes:
     deleted_pod_uid: str | None = None  # The UID of the Pod whose deletion the API server has confirmed.
     # The resourceVersion at which the operator deleted the Sandbox, kept so that the delete is not sent twice.
     deleted_version: int | None = None
-    ended_s: float | None = None  # The time at which the finished Sandbox's TTL began.
+    ttl_began_s: float | None = None
     pending_written_s: float = 0.0
     first_version: int = 0  # The resourceVersion at which this or an earlier leader first saw the Sandbox.
 

@@ -26,7 +26,7 @@ _REPORT_UNBOUND_AFTER_SECONDS = 1.5
 _STATUS_DELAY_SECONDS = 0.05
 _STATUS_DELAY_PER_CREATE_SECONDS = 0.2
 _MAX_STATUS_DELAY_SECONDS = 10.0  # Clients give up on a Sandbox that shows no node.
-# kube-scheduler's lasting reasons for rejecting a node. Others pass, such as a volume that is still being provisioned.
+# kube-scheduler's lasting reasons for rejecting a node. Others are temporary, such as a volume being provisioned.
 _LASTING_REJECTION = re.compile(
     "affinity rules|topology spread constraints|volume node affinity conflict|PersistentVolume's node affinity"
     "|no available (disk|volume zone)|max volume count|available persistent volumes|enough free storage"
@@ -48,26 +48,28 @@ class Pods:
         """Update the status from a live Pod."""
         if pod.bound:
             return await self._follow_bound(work, pod)
-        return await self._follow_unbound(work, pod)
+        return await self._follow_with_scheduler(work, pod)
 
     async def record_end(self, work: Work, pod: PodFacts) -> Result:
-        revealed = await self._evictions.reveal(work, pod)
-        if isinstance(revealed, Result):
-            return revealed
-        return await self._record_end(work, revealed)
+        pod_or_recheck = await self._evictions.with_true_cause(work, pod)
+        if isinstance(pod_or_recheck, Result):
+            return pod_or_recheck
+        return await self._count_and_end_attempt(work, pod_or_recheck)
 
-    async def _record_end(self, work: Work, pod: PodFacts) -> Result:
+    async def _count_and_end_attempt(self, work: Work, pod: PodFacts) -> Result:
+        """Count a terminal Pod's failure against its node and the Sandbox's tries, and end the attempt."""
         excluded = work.notes.excluded
         cause = cause_of(pod)
         fleet = self._state.fleet
-        if cause is Cause.START_FAILED and pod.start_failure:
+        if cause is Cause.START_FAILED and pod.start_failure:  # The node has tried to start a container.
             self._failed_starts.count(work, pod)
             is_last_try = await self._failed_starts.is_last_try(work, pod)
         elif cause in {Cause.START_FAILED, Cause.REJECTED}:
-            pod_failed = cause is Cause.START_FAILED
+            # An ordinary rejection is the node's fault, and so uses up none of the Sandbox's tries.
+            uses_a_try = cause is Cause.START_FAILED
             node = fleet.by_name(pod.node_name)
-            excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=pod_failed)
-            is_last_try = pod_failed and excluded.failed_starts >= MAX_FAILED_STARTS
+            excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=uses_a_try)
+            is_last_try = uses_a_try and excluded.failed_starts >= MAX_FAILED_STARTS
         elif cause is Cause.NODE_RAN_SHORT:
             is_last_try = work.evictions + 1 >= MAX_EVICTIONS
         else:
@@ -78,15 +80,16 @@ class Pods:
         return await self._lifetime.end_attempt(work, ending, pod)
 
     async def _follow_bound(self, work: Work, pod: PodFacts) -> Result:
-        outcome = await self._failed_starts.judge(work, pod)
-        if isinstance(outcome, Ending):
-            return await self._lifetime.end_attempt(work, outcome, pod)
+        ending_or_recheck = await self._failed_starts.judge(work, pod)
+        if isinstance(ending_or_recheck, Ending):
+            return await self._lifetime.end_attempt(work, ending_or_recheck, pod)
+        recheck = ending_or_recheck
         delay = _first_status_delay_seconds(work, pod)
         if delay is not None:
-            seconds_left = delay - _age_seconds(work, pod)
+            seconds_left = delay - _track_age_seconds(work, pod)
             if seconds_left > 0:
-                return min(outcome, Result(seconds_left))
-        return min(outcome, await self._update_status(work, pod))
+                return min(recheck, Result(seconds_left))
+        return min(recheck, await self._update_status(work, pod))
 
     async def _update_status(self, work: Work, pod: PodFacts) -> Result:
         notes = work.notes
@@ -101,7 +104,7 @@ class Pods:
                 return await self._lifetime.finish(work, after_start_deadline(work.sandbox, pod), pod)
             result = Result(seconds_left)
         node = self._state.fleet.by_name(pod.node_name)
-        record, message = work.record_of(pod)
+        record, message = work.decision_and_message_for(pod)
         status = statuses.pod_status(
             work.status,
             pod,
@@ -131,7 +134,8 @@ class Pods:
             notes.pod.start_is_counted = True
             metrics.count_start(now_s - notes.attempts.first_seen_s, warm=False)
 
-    async def _follow_unbound(self, work: Work, pod: PodFacts) -> Result:
+    async def _follow_with_scheduler(self, work: Work, pod: PodFacts) -> Result:
+        """Follow a Pod that kube-scheduler has yet to bind. It has a `node_name` if the operator has pinned it."""
         if pod.node_name:
             return await self._follow_pinned(work, pod)
         if pod.deleting:
@@ -140,10 +144,10 @@ class Pods:
         return await self._report_no_node(work, pod)
 
     async def _follow_pinned(self, work: Work, pod: PodFacts) -> Result:
-        """Give up the node that an unbound Pod is pinned to, if kube-scheduler refuses it or takes too long."""
+        """Give up the node that a Pod is pinned to, if kube-scheduler refuses it or takes too long."""
         timer = work.notes.pod.unschedulable
         if pod.deleting:
-            return await self._update_unbound_status(work, pod)
+            return await self._update_pinned_status(work, pod)
         if await self._reader.confirm_node_gone(pod):
             return await self._give_up_node(work, pod, "the node is gone")
         if pod.unschedulable is None:
@@ -155,14 +159,15 @@ class Pods:
         since_s = timer.start(pod.uid, work.now_s)
         seconds_left = since_s + limit - work.now_s
         if seconds_left > 0:
-            return min(Result(seconds_left), await self._update_unbound_status(work, pod))
+            return min(Result(seconds_left), await self._update_pinned_status(work, pod))
         why = f"kube-scheduler could not bind it within {limit:g} s: {pod.unschedulable}"
         return await self._give_up_node(work, pod, why)
 
     async def _may_move_at_once(self, work: Work, pod: PodFacts) -> bool:
         """Return whether to give up a node that kube-scheduler has rejected, without waiting for its next try.
 
-        The first round looks for a node that takes the Pod as it is. Later ones wait for warm Pods to give way.
+        A round tries each node with room once. The first round moves on quickly, to find a node that accepts the Pod.
+        In later rounds the Pod stays on a node with warm Pods, because their pool may delete them to let it in.
         """
         if pod.is_preempting or not _LASTING_REJECTION.search(pod.unschedulable or ""):
             return False
@@ -173,10 +178,11 @@ class Pods:
             return False
         if await self._failed_starts.has_another_node(work, pod, with_room=True):
             return True
-        # On the last node kube-scheduler binds the Pod as soon as it can, so only warm Pods elsewhere beat waiting.
+        # No other node has room, and kube-scheduler binds the Pod here as soon as it can. So leaving helps only if
+        # warm Pods on other nodes could give way.
         return is_first_round and not has_warm_pods and bool(self._state.warm.pods)
 
-    async def _update_unbound_status(self, work: Work, pod: PodFacts) -> Result:
+    async def _update_pinned_status(self, work: Work, pod: PodFacts) -> Result:
         """Report that a Pod is unschedulable only after a delay, because kube-scheduler often binds it soon after."""
         seconds_left = self._seconds_until_reported(work, pod)
         if seconds_left <= 0:
@@ -222,24 +228,26 @@ class Pods:
         fingerprint = work.sandbox.spec.fingerprint
         node = state.fleet.by_name(pod.node_name)
         first_pause = state.settings.unschedulable_after_seconds / 2
-        pause = work.notes.excluded.count_failed_binding(
+        backoff_seconds = work.notes.excluded.count_failed_binding(
             pod.uid, node, work.now_s, state.rng, fingerprint=fingerprint, first_pause=first_pause
         )
-        if pause:
-            work.notes.backoff.pause_until(work.now_s + pause, PlacedReason.UNSCHEDULABLE, fingerprint)
+        if backoff_seconds:  # Many nodes in a row have failed.
+            work.notes.backoff.pause_until(work.now_s + backoff_seconds, PlacedReason.UNSCHEDULABLE, fingerprint)
         ending = Ending(Cause.NOT_BOUND, pod.ran, f"not bound to {pod.node_name}", why)
         return await self._lifetime.end_attempt(work, ending, pod)
 
 
-def _age_seconds(work: Work, pod: PodFacts) -> float:
-    return work.now_s - work.notes.attempts.pod_age.start(pod.uid, work.now_s)
+def _track_age_seconds(work: Work, pod: PodFacts) -> float:
+    """Return a Pod's age on the operator's clock, which starts now if the Pod is not being timed yet."""
+    began_s = work.notes.attempts.pod_age.start(pod.uid, work.now_s)
+    return work.now_s - began_s
 
 
 def _seconds_to_start_deadline(work: Work, pod: PodFacts) -> float:
     is_starting = pod.phase == "Pending" and not pod.main_ran and not pod.deleting
     if not is_starting or not pod.created_at:
         return inf
-    return work.sandbox.spec.lifetime.start_deadline_seconds - _age_seconds(work, pod)
+    return work.sandbox.spec.lifetime.start_deadline_seconds - _track_age_seconds(work, pod)
 
 
 def _first_status_delay_seconds(work: Work, pod: PodFacts) -> float | None:

@@ -55,7 +55,8 @@ class Reader:
             if not self.is_unchanged(work):
                 return False
         # A namespace that is not cached yet may demand a stricter network than the Sandbox asks for.
-        if state.networks.namespaces.by_name("", namespace) is None and not state.networks.read_problem():
+        is_cached = state.networks.namespaces.by_name("", namespace) is not None  # A Namespace has no namespace.
+        if not is_cached and not state.networks.read_problem():
             await state.read_namespace(namespace)
         return True
 
@@ -110,15 +111,20 @@ class Reader:
         """Return whether the cache has the newest version of a Sandbox's Pod."""
         cached = self._state.stores.pods.get(pod.uid)
         newest = await self.reread_pod(uid, pod)
-        return newest is not None and newest is cached
+        return newest is not None and newest is cached  # A newer version would have replaced the cached object.
 
     async def confirm_node_gone(self, pod: PodFacts) -> bool:
         """Return whether a Pod's Node is deleted or replaced. Reads a Node that the cache does not have."""
         node = self._state.fleet.by_name(pod.node_name)
-        if node is not None and pod.node_uid in {"", node.facts.uid}:
+        if node is not None and _is_same_node(pod, node.facts.uid):
             return False
         current = await self._state.api.get(node_path(pod.node_name))
         if current is None:
             return True
         self._state.stores.observe_node(current)
-        return pod.node_uid not in {"", current["metadata"]["uid"]}
+        return not _is_same_node(pod, current["metadata"]["uid"])
+
+
+def _is_same_node(pod: PodFacts, node_uid: str) -> bool:
+    """Return False if the Pod was placed on an earlier Node of the same name. Not every Pod records its Node's UID."""
+    return not pod.node_uid or pod.node_uid == node_uid

@@ -8,7 +8,7 @@ next attempt begin, so every leader can tell a Sandbox that is new from one that
 from enum import Enum, auto
 from typing import NamedTuple
 
-from sandberth.control.sandboxes.history import with_earlier, with_own_end, with_runs
+from sandberth.control.sandboxes.history import with_history, with_runs, with_sidecars_ignored
 from sandberth.control.scheduling.attempt import Attempts
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
@@ -48,7 +48,7 @@ def observe(sandbox: Sandbox, cached: PodFacts | None, history: PodFacts | None,
     """Return the attempt, given the Sandbox's Pod in the cache and what `history.py` remembers of its last one."""
     status = sandbox.status
     if cached is not None:
-        pod = _corrected(sandbox, with_earlier(cached, history))
+        pod = _corrected(sandbox, with_history(cached, history))
         stage = _stage_with_pod(sandbox, pod, attempts)
         return Attempt(stage, pod, pod_exists=True, is_behind_status=_is_behind(status, pod))
     last = None
@@ -64,9 +64,9 @@ def _stage_with_pod(sandbox: Sandbox, pod: PodFacts, attempts: Attempts) -> Stag
             return Stage.SUSPENDED
         if pod.terminal:
             return Stage.CLOSED
-        if not pod.bound or _waits_for(status) == PlacedReason.NODES_REFUSED:
+        if not pod.bound or _waiting_reason(status) == PlacedReason.NODES_REFUSED:
             return Stage.GIVEN_UP
-        return Stage.LIVE  # It has started after all, as when kube-scheduler binds it at the last moment.
+        return Stage.LIVE  # kube-scheduler has bound it at the last moment, which reopens the attempt.
     if _predates_the_spec(sandbox, pod):
         return Stage.OUTDATED
     if pod.terminal:
@@ -86,7 +86,9 @@ def _stage_without_pod(sandbox: Sandbox, last: PodFacts | None, attempts: Attemp
         return Stage.ENDED
     if _claimed_uid(status):
         return Stage.CLAIMING
-    if last is not None or status.node_name is not None or attempts.last_number > status.attempt:
+    has_unrecorded_attempt = attempts.last_number > status.attempt  # This process made a Pod that the status lacks.
+    had_a_pod = last is not None or status.node_name is not None or has_unrecorded_attempt
+    if had_a_pod:
         return Stage.MISSING
     if status.is_suspended:
         return Stage.SUSPENDED
@@ -112,7 +114,7 @@ def _corrected(sandbox: Sandbox, pod: PodFacts) -> PodFacts:
     if status.node_name is not None and status.placement is not None and status.attempt == attempt_number(status, pod):
         # An earlier leader may have seen a run that the Pod no longer shows.
         pod = with_runs(pod, ran=bool(status.placement.ran), main_ran=status.started_at is not None)
-    return with_own_end(pod, sandbox.spec)
+    return with_sidecars_ignored(pod, sandbox.spec)
 
 
 def _is_closed(sandbox: Sandbox, pod: PodFacts) -> bool:
@@ -124,7 +126,7 @@ def _is_closed(sandbox: Sandbox, pod: PodFacts) -> bool:
     # A kubelet can start a Pod just as it is given up, and its attempt then goes on. An init container does not count
     # if the Sandbox may repeat it.
     has_started = pod.ran if sandbox.spec.recovery == "Never" else pod.main_ran
-    started_after_all = has_started and number == status.attempt and _waits_for(status) in _GIVEN_UP_UNSTARTED
+    started_after_all = has_started and number == status.attempt and _waiting_reason(status) in _GIVEN_UP_UNSTARTED
     return not started_after_all
 
 
@@ -168,7 +170,7 @@ def _predates_the_spec(sandbox: Sandbox, pod: PodFacts) -> bool:
     return pod.spec_digest != sandbox.spec.digest  # The digest leaves out `lifetime`, which may change at any time.
 
 
-def _waits_for(status: SandboxStatus) -> str:
+def _waiting_reason(status: SandboxStatus) -> str:
     placed = status.condition(SandboxCondition.PLACED)
     if placed is None or status.phase is not Phase.PENDING:
         return ""

@@ -55,7 +55,7 @@ class FailedStarts:
         return ending
 
     async def _should_wait_for_address(self, work: Work, pod: PodFacts) -> bool:
-        """A new node often has no address for its first seconds. Waiting for one beats waiting for room elsewhere."""
+        """A new node often cannot assign IP addresses at first. Wait briefly, unless another node has room."""
         if not pod.lacks_network:
             return False
         since_s = work.notes.pod.no_address.start(pod.uid, work.now_s)
@@ -78,20 +78,20 @@ class FailedStarts:
         return not await self.has_another_node(work, pod, with_room=False)
 
     async def has_another_node(self, work: Work, pod: PodFacts, *, with_room: bool) -> bool:
-        """Return whether an untried node could take the Sandbox: now, or else after others have ended."""
+        """Return whether an untried node could take the Sandbox: now if `with_room`, else once others end."""
         state = self._state
-        tried = work.notes.excluded
+        exclusions = work.notes.excluded
         validated = await Validator(state).validate(work.sandbox)
         requirements = validated.requirements
         if requirements is None:
             return False
         parameters = state.flags.parameters
         failing = failing_nodes(state, work.sandbox.namespace)
-        wrong_architecture = tried.nodes_with_wrong_architecture(state.fleet.nodes, work.sandbox.spec)
-        excluded = failing.union(tried.failed_nodes, wrong_architecture)
+        wrong_architecture = exclusions.nodes_with_wrong_architecture(state.fleet.nodes, work.sandbox.spec)
+        excluded = failing.union(exclusions.failed_nodes, wrong_architecture)
         others = (node for node in state.fleet.nodes.values() if node.facts.name != pod.node_name)
         if with_room:
-            excluded |= tried.refresh(state.fleet.nodes, work.now_s, work.sandbox.spec)
+            excluded |= exclusions.refresh(state.fleet.nodes, work.now_s, work.sandbox.spec)
             return any(rejection(node, requirements, excluded, parameters, work.now_s) is None for node in others)
         return any(can_ever_fit(node, requirements, excluded, parameters) for node in others)
 
@@ -101,7 +101,8 @@ class FailedStarts:
         if problem := _image_problem(pod.start_failure):
             notes.no_image.start(pod.uid, work.now_s)
             notes.no_image_message = f"{problem}: {pod.start_failure}"
-        if notes.no_image.pod_uid != pod.uid:
+        has_image_problem = notes.no_image.pod_uid == pod.uid  # The timer has been started, now or earlier.
+        if not has_image_problem:
             return DONE
         seconds_left = notes.no_image.began_s + _MISSING_IMAGE_GRACE_SECONDS - work.now_s
         if seconds_left > 0:

@@ -50,7 +50,11 @@ def with_condition(
 
 
 def _position(condition: Condition, phase: Phase | None) -> int:
-    """Return a condition's sort key. kubectl's column Reason shows the first reason that is not "Placed"."""
+    """Return a condition's sort key.
+
+    kubectl's column Reason shows the first reason that is not "Placed". A Sandbox that ends should show why it does,
+    so the reason why it waited moves to the back.
+    """
     last = len(_ORDER)
     describes_a_wait = condition.type == SandboxCondition.PLACED and condition.reason != PlacedReason.PLACED
     if describes_a_wait and phase in ENDING_PHASES:
@@ -61,8 +65,11 @@ def _position(condition: Condition, phase: Phase | None) -> int:
 def with_generation(status: SandboxStatus, generation: int) -> SandboxStatus:
     """Return the status with a new observedGeneration. `kubectl wait` ignores conditions of an older generation."""
     update = {"observed_generation": generation}
-    conditions = tuple(item.model_copy(update=update) if item.type in _ORDER else item for item in status.conditions)
-    return status.model_copy(update={**update, "conditions": conditions})
+    conditions = []
+    for condition in status.conditions:
+        is_ours = condition.type in _ORDER  # Other controllers may add conditions of their own.
+        conditions.append(condition.model_copy(update=update) if is_ours else condition)
+    return status.model_copy(update={**update, "conditions": tuple(conditions)})
 
 
 def shortened(message: str) -> str:
@@ -203,11 +210,12 @@ def _start_time(status: SandboxStatus, pod: PodFacts, attempt: int, now: datetim
 def _with_placed(status: SandboxStatus, node: str, message: str, *, has_moved: bool, stamp: Stamp) -> SandboxStatus:
     """Set the condition Placed to True, unless it already is for this node and generation."""
     placed = status.condition(SandboxCondition.PLACED)
+    old_message = ""
     if placed is not None and placed.status == "True" and not has_moved:
         if placed.observed_generation == stamp.generation:
             return status
-        message = message or placed.message
-    message = message or f"runs on {node}"
+        old_message = placed.message  # Only the generation is behind.
+    message = message or old_message or f"runs on {node}"
     return with_condition(status, SandboxCondition.PLACED, PlacedReason.PLACED, message, is_true=True, stamp=stamp)
 
 

@@ -100,7 +100,7 @@ class StatusWriter:
         record = None
         placed_message = ""
         if pod is not None and pod.node_name:
-            record, placed_message = work.record_of(pod)
+            record, placed_message = work.decision_and_message_for(pod)
         status = work.status
         # The final status also sets the Placed condition, because a short program may end before that was written.
         if placed_message:
@@ -154,7 +154,10 @@ class StatusWriter:
         return REQUEUE  # The Sandbox may be parsable now that its invalid conditions are overwritten.
 
     async def _store(self, seen: CachedSandbox, changes: Mapping[str, Any]) -> None:
-        """Write the whole status with these changes, because a PUT costs the API server less than a PATCH."""
+        """Apply the changes to the status as it was read, and write the result.
+
+        A PUT costs the API server less than a PATCH. Patching locally keeps the fields that the model does not know.
+        """
         document = msgspec.json.decode(seen.content)
         status = patched(document["status"], changes)
         answer = await self._state.api.put_sandbox_status(document["metadata"], status)

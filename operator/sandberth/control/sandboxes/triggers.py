@@ -49,7 +49,8 @@ class Triggers:
             lived = running_seconds(old, self._state.wall_s())
             if lived is not None:
                 self._state.metrics.lifetime_seconds.labels(DELETED).observe(lived)
-        if seen.uid != self._state.own_write_uid:
+        is_own_write = seen.uid == self._state.own_write_uid  # The reconcile that writes requeues by its `Result`.
+        if not is_own_write:
             self._queue.add(seen.uid)
 
     def _handle_network_change(self, namespace: str) -> None:

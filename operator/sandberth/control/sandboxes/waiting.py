@@ -65,7 +65,8 @@ class Waits:
         last_placements = self._last_placements()
 
         def turn_of(work: Work) -> tuple[float, int]:
-            # A namespace went to the back when its oldest Sandbox began to wait, or when another one got a Pod.
+            # Namespaces take turns. One joins at the back when its first Sandbox begins to wait, and goes there again
+            # whenever it gets a Pod. So the later of these two times gives its position.
             ticket = work.ticket
             created = (ticket.created_s, ticket.first_version)
             last_placed = last_placements.get(ticket.namespace, (0, 0))
@@ -85,9 +86,10 @@ class Waits:
                 self.for_quota.join(work.ticket, quota_demand(work.sandbox.spec), placed.message)
             else:
                 self.for_node.add(work.ticket, self.group_of(requirements, frozenset()))
-        any_class = max(classes, default="")  # One refresh reads all classes, but the name "" would skip it.
-        with suppress(SandberthError):  # Each reconcile tries again.
-            await self.priorities.refresh(any_class)
+        classes.discard("")
+        if classes:
+            with suppress(SandberthError):  # Each reconcile tries again.
+                await self.priorities.refresh(max(classes))  # Any name will do, because a refresh reads all classes.
 
     def _last_placements(self) -> dict[str, tuple[float, int]]:
         """Return the creation time and resourceVersion of each namespace's newest placed Pod."""
@@ -133,18 +135,18 @@ class Waits:
         return frozenset(node for other, node in self._kept.nodes().items() if other != uid and other in self.for_node)
 
     def keep_from_pool(self, requirements: Requirements, node: Node) -> bool:
-        """Keep a node from a new warm Pod if a waiting Sandbox needs the room. Return whether it was kept."""
+        """Return whether a new warm Pod must leave this node to a waiting Sandbox. If so, keep it for that one."""
         return self.keep_for_another(_WARM_POD_TICKET, requirements, node)
 
     def keep_for_another(self, ticket: Ticket, requirements: Requirements, node: Node) -> bool:
-        """Keep a node from a Sandbox if one ahead of it needs the room. Return whether it was kept."""
+        """Return whether a Sandbox must leave this node to one that waits ahead of it. If so, keep it for that one."""
         parameters = self._state.flags.parameters
         now_s = self._state.now_s()
         heads = self.for_node.heads_for(node.facts.labels.items(), self._kept.sandboxes())
-        waiters = [self._waiter(first, group) for first, group in heads]
-        asker = self._waiter(ticket, Group(requirements, frozenset()))
+        waiters = [self._waiter(head, group) for head, group in heads]
+        candidate = self._waiter(ticket, Group(requirements, frozenset()))
         self._kept.review(waiters, parameters, now_s)
-        is_kept = self._kept.keep_from(asker, node, waiters, parameters, now_s)
+        is_kept = self._kept.keep_from(candidate, node, waiters, parameters, now_s)
         if is_kept:
             self.for_node.recheck_later()
         return is_kept
@@ -163,7 +165,7 @@ class Waits:
 
     def stop_waiting(self, work: Work) -> None:
         """Remove a Sandbox from the queues for nodes and quota, because it has a Pod or needs none."""
-        work.notes.placing.waits_since_s = None
+        work.notes.placing.waiting_since_s = None
         self.for_node.remove(work.uid)
         self.for_quota.remove(work.uid)
 
@@ -178,10 +180,10 @@ class Waits:
         """Queue a Sandbox that no node can take. Return in how many seconds to retry it at the latest."""
         self.for_quota.remove(work.uid)
         self.for_node.add(work.ticket, self.group_of(requirements, excluded), is_held_back=is_held_back)
-        # No other node fits, so those on which kube-scheduler failed to bind the Pod are tried again.
+        # Nodes on which kube-scheduler failed to bind the Pod are excluded until no other fits, which is now the case.
         exclusions = work.notes.excluded
-        has_set_expiry = exclusions.schedule_unbindable_retry()
-        if has_set_expiry:
+        has_scheduled_retry = exclusions.schedule_unbindable_retry()
+        if has_scheduled_retry:
             return exclusions.retry_unbindable_at_s - work.now_s
         return inf
 
@@ -240,7 +242,8 @@ class Waits:
         pause = pause_after(error, count, self._state.rng)
         # A Sandbox whose reconciles keep failing stops waiting for nodes and quota, so that it blocks no others. A
         # write conflict does not trigger this, because keep-alive renewals cause conflicts.
-        if count > 1 and failure_of(error) is not Failure.MOVED_ON:
+        is_conflict = failure_of(error) is Failure.MOVED_ON
+        if count > 1 and not is_conflict:
             self.forget(uid)
         return pause
 

@@ -70,7 +70,7 @@ class Work:
             return []
         return [f"its network is {pod.network}, because an administrator has set that as the default or the minimum"]
 
-    def record_of(self, pod: PodFacts) -> tuple[Decision | None, str]:
+    def decision_and_message_for(self, pod: PodFacts) -> tuple[Decision | None, str]:
         """Return a Pod's placement decision and the message for the condition Placed, which is "" if unchanged."""
         decision, message = self._own_decision_for(pod)
         if self.status.node_name == pod.node_name:
@@ -80,13 +80,13 @@ class Work:
 
     def _own_decision_for(self, pod: PodFacts) -> tuple[Decision | None, str]:
         """Return the decision and its message, if this process chose the Pod's node."""
-        record = self.notes.attempts.record
-        if record is None or record.number != self.number_of(pod):
+        remembered = self.notes.attempts.record
+        if remembered is None or remembered.number != self.number_of(pod):
             return None, ""
-        decision = record.decision()
+        decision = remembered.decision()
         if decision.node != pod.node_name:
             return None, ""  # kube-scheduler has bound the Pod to a different node.
-        return decision, record.message
+        return decision, remembered.message
 
     def _remarks_on(self, pod: PodFacts) -> list[str]:
         """Return what the condition Placed should mention about a newly placed Pod, besides its node."""

@@ -297,15 +297,15 @@ def test_sandbox_asks_for_a_node_with_an_unbound_pod_unless_only_kube_scheduler_
 def test_unbound_pod_is_marked_once_and_bound_when_there_is_room():
     pod = an_unbound_pod()
 
-    assert after_waiting(pod=pod).mark is pod
-    assert after_waiting(pod=an_unbound_pod(MARKED)).mark is None
-    assert action(fleet=a_full_fleet(), pod=pod, may_bind=True, waited_seconds=600.0).mark is None
+    assert after_waiting(pod=pod).pod_to_mark is pod
+    assert after_waiting(pod=an_unbound_pod(MARKED)).pod_to_mark is None
+    assert action(fleet=a_full_fleet(), pod=pod, may_bind=True, waited_seconds=600.0).pod_to_mark is None
     assert type(after_waiting(fleet=a_fleet(), pod=pod)) is Bind
 
 
 def test_no_node_is_asked_for_while_the_pod_waits_for_a_gate_or_for_others_to_start():
     gated = after_waiting(pod=an_unbound_pod(schedulingGates=[{"name": "example.com/queue"}]))
-    assert (gated.reason, gated.mark) == (PlacedReason.SCHEDULING_GATED, None)
+    assert (gated.reason, gated.pod_to_mark) == (PlacedReason.SCHEDULING_GATED, None)
 
     sandbox = a_sandbox()
     fleet = a_fleet()

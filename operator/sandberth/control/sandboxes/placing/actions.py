@@ -101,7 +101,7 @@ class Wait:
     retry_seconds: float = 10.0
     requirements: Requirements | None = None
     choice: NodeChoice | None = None
-    mark: PodFacts | None = None  # The unbound Pod to mark as unschedulable, so that an autoscaler adds a node.
+    pod_to_mark: PodFacts | None = None  # It is marked as unschedulable, so that an autoscaler adds a node.
 
 
 Action = Claim | RecordColdStart | Create | CreateUnbound | Bind | Replace | ReplaceForNode | Delegate | Wait

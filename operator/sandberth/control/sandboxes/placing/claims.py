@@ -8,6 +8,7 @@ A cold start of a Sandbox that matches a pool is recorded in the status first, o
 """
 
 import logging
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -99,7 +100,7 @@ class Claims:
         if pod.unschedulable is None or pod.deleting or not warm.pools:
             return DONE
         cleared = warm.cleared.get(work.uid)
-        if cleared is not None and cleared.for_pod_uid == pod.uid and warm.pods.keys().isdisjoint(cleared.deleted_uids):
+        if cleared is not None and cleared.for_pod_uid == pod.uid and self._are_all_gone(cleared.deleted_uids):
             change = f"warm Pods gave way on {cleared.name}"
         elif await self._could_claim(work):
             change = "a warm Pod became ready"
@@ -107,6 +108,9 @@ class Claims:
             return Result(_WARM_POD_POLL_SECONDS)
         what = f"{change} while kube-scheduler could not bind the new Pod"
         return Ending(Cause.NOT_BOUND, pod.ran, what, pod.unschedulable)
+
+    def _are_all_gone(self, warm_pod_uids: Iterable[str]) -> bool:
+        return all(uid not in self._state.warm.pods for uid in warm_pod_uids)
 
     async def _could_claim(self, work: Work) -> bool:
         state = self._state
@@ -194,9 +198,9 @@ class Claims:
             # Repeat the status write.
             return await self._give_up(work, work.notes.claim.rejection)
         pod = self._state.stores.pods.get(work.seen.claimed_pod_uid) or await self._reader.read_claimed_pod(work)
+        # A Pod counts as lost if it is gone, or if neither a pool nor a Sandbox of this namespace controls it. It may
+        # already have run the Sandbox's command, so `spec.recovery` decides whether the Sandbox gets another Pod.
         if pod is None or pod.controller_uid is None or pod.namespace != work.sandbox.namespace:
-            # The lost warm Pod may already have run the Sandbox's command, so `spec.recovery` decides whether the
-            # Sandbox gets another Pod.
             return None
         if pod.owner_uid == work.uid:
             return REQUEUE

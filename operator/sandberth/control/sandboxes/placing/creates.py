@@ -38,7 +38,7 @@ class Creates:
         try:
             pod = await self._send_once(work)
         except Rejected as answer:
-            if self._adapt(work, answer.error):
+            if self._learn_from_rejection(work, answer.error):
                 return REQUEUE
             return rejected(rejection_reason(answer.error), answer.error.message, work.notes.placing.requirements)
         except NameTaken as taken:
@@ -48,7 +48,8 @@ class Creates:
         work.notes.backoff.forget_rejections()
         self._waits.for_quota.remove(work.uid)
         if pod is None or pod.unbound is not None:
-            return REQUEUE
+            return REQUEUE  # The Pod is already deleted, or still needs a node.
+        # If the Sandbox has changed during the request, its next step must see the new version.
         return pod if self._reader.is_unchanged(work) else REQUEUE
 
     async def _schedule_retry(self, work: Work, unanswered: Unanswered) -> Result:
@@ -61,7 +62,7 @@ class Creates:
         written = await self._report_unanswered(work, message)
         return min(retry, written)
 
-    def _adapt(self, work: Work, error: ApiError) -> bool:
+    def _learn_from_rejection(self, work: Work, error: ApiError) -> bool:
         """Note how the next Pod can avoid this rejection. Return whether it can, and so needs no backoff."""
         notes = work.notes.placing
         if needs_non_root(work.sandbox, work.run_as(self._state.settings.run_as), error):

@@ -25,7 +25,7 @@ from sandberth.control.sandboxes.placing.actions import (
     rejected,
 )
 from sandberth.control.sandboxes.placing.inputs import ClusterInputs, NewPodInputs, SandboxInputs
-from sandberth.control.sandboxes.placing.manifests import pod_on_node, unbound_pod, unplaced_pod
+from sandberth.control.sandboxes.placing.manifests import pod_for_scheduler, pod_on_node, unbound_pod
 from sandberth.control.scheduling.autoscalers import autoscaler_note
 from sandberth.control.scheduling.explanation import no_node_message
 from sandberth.control.scheduling.warmstart import Hit, Miss
@@ -35,6 +35,7 @@ from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import FULL_BY_OWN_RULES, own_rules_may_apply
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.request import Request
 from sandberth.kube.names import WAITS_FOR_NODE, MissReason, PlacedReason, SandboxCondition
 from sandberth.kube.podbuilding.admitted import as_admitted, with_admitted_nodes
@@ -63,11 +64,12 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
     unbound = inputs.unbound
     queue = inputs.queue
 
-    # 1. After a rejected or lost Pod, the Sandbox pauses.
+    # 1. After a rejected or lost Pod, the Sandbox pauses. Its status keeps the reason that it has.
     if obstacles.backoff_seconds > 0:
-        if queue.waiting_reason == obstacles.backoff_reason:
+        status_shows_rejection = queue.waiting_reason == obstacles.backoff_reason
+        if status_shows_rejection:
             return _wait_as_before(sandbox, Until.CURRENT_BACKOFF, obstacles.backoff_seconds)
-        return Wait(None, until=Until.CURRENT_BACKOFF, retry_seconds=obstacles.backoff_seconds)
+        return Wait(reason=None, until=Until.CURRENT_BACKOFF, retry_seconds=obstacles.backoff_seconds)
 
     # 2. A closed Sandbox must not start before its NetworkPolicies are in force.
     if (obstacle := obstacles.network_policies) is not None:
@@ -123,28 +125,29 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
 
 def _find_node(sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs) -> Action:
     unbound = inputs.unbound
-    seconds_left = seconds_until_asking(requirements, inputs, cluster)
+    seconds_to_asking = seconds_until_asking(requirements, inputs, cluster)
     operator_binds = _operator_binds(sandbox, requirements, inputs, cluster)
     is_blocked_by_limit = operator_binds and unbound.is_at_limit
-    should_ask = seconds_left <= 0 and not unbound.has_asked_for_node and not is_blocked_by_limit
+    may_ask_for_node = seconds_to_asking <= 0 and not unbound.has_asked_for_node and not is_blocked_by_limit
 
-    # 10. Best-of-K chooses a node, unless a Sandbox just like this one is ahead of it and has found none. One that is
-    #     about to ask for a new node searches even then.
-    is_behind_an_equal = inputs.queue.has_equal_ahead and inputs.queue.waiting_reason in WAITS_FOR_NODE
-    if is_behind_an_equal and not should_ask:
-        return _wait_as_before(sandbox, Until.ITS_TURN, _retry_seconds(seconds_left, inputs, is_asking=False))
+    # 10. Best-of-K chooses a node. The search is skipped if a Sandbox with the same requirements waits ahead of this
+    #     one, unless it is time to ask for a new node.
+    is_behind_same_kind = inputs.queue.has_equal_ahead and inputs.queue.waiting_reason in WAITS_FOR_NODE
+    if is_behind_same_kind and not may_ask_for_node:
+        return _wait_as_before(sandbox, Until.ITS_TURN, _retry_seconds(seconds_to_asking, inputs, is_asking=False))
     choice = _choose(requirements, inputs, cluster)
     if choice.chosen is not None:
         return _take_node(choice.chosen.node, choice, sandbox, requirements, inputs, cluster)
 
-    # 11. No node has room. After `--scheduler-after` the Sandbox asks for one, with a Pod that autoscalers see. It does
-    #     not ask while a node only lets other Pods start first.
+    # 11. No node has room. After `--scheduler-after` the Sandbox asks for one, with a Pod that autoscalers see. An
+    #     unbound Pod that cannot get it a node is replaced first.
     if unbound.pod is not None:
         why = _why_ineffective(unbound.pod, choice, sandbox, inputs, cluster)
         if why:
             return Replace(unbound.pod, why, is_ineffective=True)
-    if operator_binds and Rejection.STARTING in choice.rejected:
-        should_ask = False
+    # A node that is only rejected because too many Pods are starting there will soon take this one.
+    gets_node_soon = operator_binds and Rejection.STARTING in choice.rejected
+    should_ask = may_ask_for_node and not gets_node_soon
     if should_ask and unbound.pod is None:
         action = _ask_for_node(choice, sandbox, requirements, inputs, cluster)
         if action is not None:
@@ -155,10 +158,10 @@ def _find_node(sandbox: Sandbox, requirements: Requirements, inputs: SandboxInpu
         reason=_no_node_reason(inputs),
         message=_no_node_explanation(choice, requirements, inputs, cluster),
         until=Until.ROOM,
-        retry_seconds=_retry_seconds(seconds_left, inputs, is_asking=should_ask),
+        retry_seconds=_retry_seconds(seconds_to_asking, inputs, is_asking=should_ask),
         requirements=requirements,
         choice=choice,
-        mark=unbound.pod if should_ask else None,
+        pod_to_mark=unbound.pod if should_ask else None,
     )
 
 
@@ -226,9 +229,12 @@ def _suits_optional_scheduler(
     nodes = cluster.fleet.nodes.values()
     if parameters.starting_cap is not None or own_rules_may_apply(nodes, requirements, parameters):
         return False
-    return not any(
-        node.settings.unschedulable or node.overcommit_percent(parameters.overcommit_percent) < 100 for node in nodes
-    )
+    return not any(_is_restricted(node, parameters) for node in nodes)
+
+
+def _is_restricted(node: Node, parameters: Parameters) -> bool:
+    """Return whether the operator may use less of a node than kube-scheduler would."""
+    return node.settings.unschedulable or node.overcommit_percent(parameters.overcommit_percent) < 100
 
 
 def _gates_of(pod: PodFacts | None) -> str:
@@ -238,6 +244,7 @@ def _gates_of(pod: PodFacts | None) -> str:
 
 
 def _is_full_by_own_rules(choice: NodeChoice) -> bool:
+    """Return whether a node was rejected by the memory ceiling or `maxSandboxes`, which kube-scheduler ignores."""
     return any(why in choice.rejected for why in FULL_BY_OWN_RULES)
 
 
@@ -248,7 +255,9 @@ def _why_ineffective(
     if cluster.settings.scheduler_after_seconds is None or inputs.unbound.has_replaced_ineffective_pod:
         return ""
     if _is_full_by_own_rules(choice):
-        return "it did not show autoscalers which nodes are full" if pod.full_node_term is None else ""
+        if pod.full_node_term is None:  # Without that anti-affinity term, an autoscaler thinks that the Pod fits.
+            return "it did not show autoscalers which nodes are full"
+        return ""
     if inputs.unbound.can_preempt or scheduler_features(sandbox.spec):
         return "kube-scheduler may find room for the next one"
     return ""
@@ -283,13 +292,18 @@ def _take_node(  # noqa: PLR0917 - The last four are those of every rule.
 def _ask_for_node(
     choice: NodeChoice, sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
 ) -> CreateUnbound | Delegate | None:
-    """Leave the Pod to kube-scheduler if only that can help, unless it would take a node that we count as full."""
+    """Create a Pod that autoscalers see: an unbound one, or else one for kube-scheduler. Return None if neither works.
+
+    kube-scheduler must not get a Pod that it would put on a node at the memory ceiling. A node at `maxSandboxes` rules
+    it out too, but only if an unbound Pod can serve instead.
+    """
     unbound = inputs.unbound
-    if unbound.may_bind and not cluster.fleet.unlisted_resources(requirements.requests):
-        has_full_node = _is_full_by_own_rules(choice)
+    unbound_pod_can_serve = unbound.may_bind and not cluster.fleet.unlisted_resources(requirements.requests)
+    if unbound_pod_can_serve:
+        must_avoid_scheduler = _is_full_by_own_rules(choice)
     else:
-        has_full_node = Rejection.MEMORY_CEILING in choice.rejected
-    if not has_full_node and not _operator_binds(sandbox, requirements, inputs, cluster):
+        must_avoid_scheduler = Rejection.MEMORY_CEILING in choice.rejected
+    if not must_avoid_scheduler and not _operator_binds(sandbox, requirements, inputs, cluster):
         return _delegate(sandbox, inputs.new_pod, cluster, choice)
     if not unbound.may_bind or unbound.is_at_limit:
         return None
@@ -308,7 +322,7 @@ def _delegate(
     sandbox: Sandbox, new_pod: NewPodInputs, cluster: ClusterInputs, choice: NodeChoice | None = None
 ) -> Delegate | None:
     """Return None if the Pod cannot be built without a node."""
-    pod = unplaced_pod(sandbox, new_pod, cluster)
+    pod = pod_for_scheduler(sandbox, new_pod, cluster)
     if pod is None:
         return None
     if cluster.settings.scheduler_name:
@@ -350,14 +364,15 @@ def _wait_for_gates(
     return Wait(PlacedReason.SCHEDULING_GATED, message, retry_seconds=retry_seconds, requirements=requirements)
 
 
-def _retry_seconds(seconds_left: float, inputs: SandboxInputs, *, is_asking: bool) -> float:
-    """Return when a Sandbox without a node tries again, given the time that is left until it may ask for one."""
-    if seconds_left <= 0:
-        asks_now = is_asking and not inputs.unbound.is_at_limit
-        if asks_now or inputs.unbound.has_asked_for_node:
-            return inputs.recheck_seconds
-        return min(inputs.recheck_seconds, _UNBOUND_RETRY_SECONDS)
-    return min(inputs.recheck_seconds, seconds_left)
+def _retry_seconds(seconds_to_asking: float, inputs: SandboxInputs, *, is_asking: bool) -> float:
+    """Return when a Sandbox without a node tries again at the latest."""
+    if seconds_to_asking > 0:  # It is too early to ask for a node.
+        return min(inputs.recheck_seconds, seconds_to_asking)
+    asks_successfully = is_asking and not inputs.unbound.is_at_limit
+    if asks_successfully or inputs.unbound.has_asked_for_node:
+        return inputs.recheck_seconds
+    # It is time to ask, but the Sandbox cannot do so yet. No event says when it can, so it polls.
+    return min(inputs.recheck_seconds, _UNBOUND_RETRY_SECONDS)
 
 
 def _no_node_reason(inputs: SandboxInputs) -> PlacedReason:

@@ -146,7 +146,9 @@ class Gatherer:
         queue.waited_seconds = notes.placing.waited_seconds(work.now_s)
 
         inputs.recheck_seconds = notes.excluded.next_end_s(work.now_s) - work.now_s
-        if notes.placing.requirements_for(work.sandbox.generation) is None:
+        # `_validate` does not cache requirements that depend on other objects, such as volumes.
+        depends_on_other_objects = notes.placing.requirements_for(work.sandbox.generation) is None
+        if depends_on_other_objects:
             inputs.recheck_seconds = min(inputs.recheck_seconds, _RECHECK_SECONDS)
 
     async def _can_preempt(self, inputs: SandboxInputs, requirements: Requirements) -> bool:
@@ -187,12 +189,11 @@ class Gatherer:
         """Return the Pod as admission would store it. An earlier result counts if it was built from the same source."""
         notes = work.notes.placing
         source = source_of(work.sandbox, new_pod.network)
-        if notes.dry_run is not None:
-            cached_source, cached_pod = notes.dry_run
-            if cached_source == source and cached_pod is not None:
-                return cached_pod
+        if notes.dry_run_pod is not None and notes.dry_run_source == source:
+            return notes.dry_run_pod
         result = await self.dry_run(work, new_pod)
-        notes.dry_run = (source, result.pod)
+        notes.dry_run_pod = result.pod
+        notes.dry_run_source = source
         return result.pod
 
     async def dry_run(self, work: Work, new_pod: NewPodInputs) -> DryRun:

@@ -26,7 +26,7 @@ def pod_on_node(
     )
 
 
-def unplaced_pod(sandbox: Sandbox, new_pod: NewPodInputs, cluster: ClusterInputs) -> dict[str, Any] | None:
+def pod_for_scheduler(sandbox: Sandbox, new_pod: NewPodInputs, cluster: ClusterInputs) -> dict[str, Any] | None:
     """Return the Sandbox's Pod without a node, or None if its node selectors contradict each other."""
     if new_pod.requirements is None:
         return None
@@ -44,8 +44,8 @@ def unplaced_pod(sandbox: Sandbox, new_pod: NewPodInputs, cluster: ClusterInputs
 
 
 def unbound_pod(sandbox: Sandbox, new_pod: NewPodInputs, cluster: ClusterInputs) -> dict[str, Any] | None:
-    """Return the same Pod as `unplaced_pod`, but for the operator to bind instead of kube-scheduler."""
-    pod = unplaced_pod(sandbox, new_pod, cluster)
+    """Return the same Pod as `pod_for_scheduler`, but for the operator to bind instead of kube-scheduler."""
+    pod = pod_for_scheduler(sandbox, new_pod, cluster)
     if pod is None:
         return None
     return as_unbound(pod, source_of(sandbox, new_pod.network))

@@ -73,8 +73,12 @@ class Placer:
         match action:
             case Claim(hit, requirements):
                 await self._claims.claim(work, hit, requirements)
+                self._waits.stop_waiting(work)
+                return REQUEUE
             case RecordColdStart():
                 await self._claims.record_cold_start(work)
+                self._waits.stop_waiting(work)
+                return REQUEUE
             case Create(node, manifest):
                 record = self._reserve(work, inputs, action, decision_seconds)
                 _open_request(work, inputs, manifest, node.facts.name, record)
@@ -89,8 +93,7 @@ class Placer:
                 _open_request(work, inputs, binding(pod, node.facts), node.facts.name, record)
                 return await self.create(work)
             case Replace(pod, why):
-                notes.has_replaced_ineffective_pod |= action.is_ineffective
-                return await self._replace(work, pod, why)
+                return await self._replace(work, pod, why, is_ineffective=action.is_ineffective)
             case ReplaceForNode(pod=pod):
                 return await self._replace(work, pod, "it had only asked for a node, and one has room now")
             case Delegate(manifest, choice):
@@ -100,12 +103,10 @@ class Placer:
                 return await self.create(work)
             case Wait():
                 self._count_decision(action.choice, decision_seconds)
-                if action.until in {Until.ROOM, Until.ITS_TURN} and notes.waits_since_s is None:
-                    notes.waits_since_s = work.now_s
+                if action.until in {Until.ROOM, Until.ITS_TURN} and notes.waiting_since_s is None:
+                    notes.waiting_since_s = work.now_s
                 wait = await self._revise_by_dry_run(work, inputs, action)
                 return await self._wait(work, wait, inputs.failures.excluded)
-        self._waits.stop_waiting(work)
-        return REQUEUE
 
     def _decide(self, work: Work, inputs: SandboxInputs) -> Action:
         """Decide again for as long as a Sandbox that waits ahead of this one needs the chosen node."""
@@ -150,7 +151,9 @@ class Placer:
         self._waits.for_node.remove_placed(work.ticket)
         return Record.encode(attempt, record, message)
 
-    async def _replace(self, work: Work, unbound: PodFacts, why: str) -> Result:
+    async def _replace(self, work: Work, unbound: PodFacts, why: str, *, is_ineffective: bool = False) -> Result:
+        if is_ineffective:
+            work.notes.placing.has_replaced_ineffective_pod = True
         work.notes.pod.removal_reason = why
         return await self._remover.remove(work, unbound, only_if_unchanged=True)
 
@@ -160,20 +163,22 @@ class Placer:
             self._state.metrics.count_decision(self._state.flags.parameters.mode, choice)
 
     async def _revise_by_dry_run(self, work: Work, inputs: SandboxInputs, wait: Wait) -> Wait:
-        """Try the Pod of a Sandbox that has found no node, if the result can change anything.
+        """Create the Pod of a Sandbox that has found no node as a dry run, if the result could change its wait.
 
-        Warm Pods must not give way to a Pod that would be rejected, and admission may add the toleration that it lacks.
+        That is so in two cases. Warm Pods must not give way to a Pod that the API server would reject. And admission
+        may add a toleration that the Sandbox lacks.
         """
         admission = self._state.admission
         requirements = inputs.new_pod.requirements
         if wait.until is not Until.ROOM or inputs.unbound.pod is not None or requirements is None:
             return wait
         may_displace_warm_pods = work.uid not in self._waits.for_node and self._claims.has_warm_pods()
-        if not may_displace_warm_pods:
-            lacks_toleration = wait.choice is not None and Rejection.TAINTED in wait.choice.rejected
-            may_gain_toleration = lacks_toleration and not inputs.admission.changes_placement
-            if not may_gain_toleration or not admission.acquire_dry_run(requirements):
-                return wait
+        lacks_toleration = wait.choice is not None and Rejection.TAINTED in wait.choice.rejected
+        may_gain_toleration = lacks_toleration and not inputs.admission.changes_placement
+        # Dry runs for a toleration are rate-limited.
+        needs_dry_run = may_displace_warm_pods or (may_gain_toleration and admission.acquire_dry_run(requirements))
+        if not needs_dry_run:
+            return wait
 
         result = await self._gatherer.dry_run(work, inputs.new_pod)
         self._waits.retry_without_node()  # Capacity may have been freed during the dry run.
@@ -207,15 +212,15 @@ class Placer:
                     waits.for_node.recheck_later()
             case Wait(until=Until.ITS_TURN):
                 pass
-            case _:
+            case _:  # Until.TIMER
                 waits.forget(work.uid)
         written = DONE
         if wait.reason is not None:
             written = await self._writer.write_waiting(
                 work, wait.reason, wait.message, record=record, requirements=wait.requirements
             )
-        if wait.mark is not None:
-            await ask_for_node(self._state, wait.mark)
+        if wait.pod_to_mark is not None:
+            await ask_for_node(self._state, wait.pod_to_mark)
         return min(Result(wait.retry_seconds), Result(pause_seconds), written)
 
     def _record_no_node(self, work: Work, choice: NodeChoice, message: str) -> Decision:
