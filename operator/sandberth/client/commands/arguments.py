@@ -69,9 +69,9 @@ def _words_of(command: object) -> tuple[str, ...]:
 
 def _variables_of(env: object) -> dict[str, str | None]:
     """Return environment variables as strings, or None for those to remove. Raises TypeError and ValueError."""
+    if not env:
+        return {}
     if not isinstance(env, Mapping):
-        if not env:
-            return {}
         raise TypeError(f'env must be a dict, such as {{"NAME": "value"}}, not {type(env).__name__}')
     if not all(_is_variable_name(name) for name in env):
         # Leave the variable's name out of the error, because a name given as "NAME=value" may hold a secret.

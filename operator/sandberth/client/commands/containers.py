@@ -50,8 +50,9 @@ class Container:
     pod: Pod
     name: str
     shell: str | None
-    # An API server that is starting briefly rejects every request. Retrying is worthwhile once a command is running.
-    retries_refusals: bool = False
+    # Whether to retry even a request that the API server has rejected. That is worthwhile once a command is running,
+    # because an API server briefly rejects every request while it starts.
+    should_retry_rejections: bool = False
 
     @property
     def key(self) -> ContainerKey:
@@ -104,6 +105,7 @@ class Container:
                     if ending := await self._find_ending(wait=False):
                         raise self._describe_not_running(ending, _message_of(failure)) from failure
                     await asyncio.sleep(client_pause(failure, failures))
+        # The time is up, or the last failure is not worth retrying.
         raise await self._error_for(failure, seconds)
 
     def _is_worth_retrying(self, error: SandberthError, *, is_repeatable: bool) -> bool:
@@ -112,14 +114,16 @@ class Container:
         if not is_repeatable or isinstance(error, NoWebsockets):
             return False
         if isinstance(error, ApiError):
-            return self.retries_refusals or not error.is_definite_refusal
+            return self.should_retry_rejections or not error.is_definite_refusal
         return isinstance(error, Unreachable | NoAnswer | ExecInterrupted)
 
     async def _error_for(self, failure: SandberthError | None, seconds: float) -> SandberthError:
         """Translate the last attempt's `failure` for the caller. It is None if the first attempt timed out."""
         if isinstance(failure, NodeError) or "container not found" in str(failure):
             return self._describe_not_running(None, _message_of(failure))
-        if isinstance(failure, SandboxNotRunning) and failure.message != NO_NODE_ADDRESS:
+        if isinstance(failure, SandboxNotRunning):
+            if failure.message == NO_NODE_ADDRESS:
+                return failure  # The node has no kubelet to reach, so the container's status would explain nothing.
             return await self.not_running_error(failure.message)
         if failure is None or isinstance(failure, NoAnswer | ExecInterrupted):
             cause = f": {failure}" if failure else ""
@@ -181,27 +185,34 @@ class Container:
         return SandboxNotRunning(self.sockets.namespace, self.sockets.name, text, reason=reason, message=message)
 
     async def _find_ending(self, *, wait: bool) -> endings.Ending | None:
-        """Return how the container ended, preferably from the Sandbox's status, and otherwise from the Pod's."""
+        """Return how the container ended, preferably from the Sandbox's status, and otherwise from the Pod's.
+
+        With `wait`, poll until one of them shows an end. Without it, return None at once if neither does.
+        """
         loop = asyncio.get_running_loop()
         pod_ending = None
         # If the API server is unreachable, give up on finding out why the container ended.
         with suppress(SandberthError, TimeoutError):
             async with asyncio.timeout(_STATUS_SECONDS) as timeout:
                 while True:
-                    try:
-                        sandbox = await self.locator.read_sandbox()
-                    except SandboxNotFound:
-                        return endings.of_deleted_sandbox(self.locator.last_read())
-                    if sandbox_ending := endings.of_sandbox(sandbox):
+                    if sandbox_ending := await self._ending_of_sandbox():
                         return sandbox_ending
                     if pod_ending is None:
                         pod_ending = await self._ending_of_pod()
                         if pod_ending is not None:
+                            # The Pod's status is ahead. Poll only a little longer for the Sandbox's.
                             timeout.reschedule(loop.time() + _SANDBOX_STATUS_SECONDS)
-                        elif not wait:
-                            return None
+                    if pod_ending is None and not wait:
+                        return None
                     await asyncio.sleep(_POLL_SECONDS)
         return pod_ending
+
+    async def _ending_of_sandbox(self) -> endings.Ending | None:
+        try:
+            sandbox = await self.locator.read_sandbox()
+        except SandboxNotFound:
+            return endings.of_deleted_sandbox(self.locator.last_read())
+        return endings.of_sandbox(sandbox)
 
     async def _ending_of_pod(self) -> endings.Ending | None:
         try:

@@ -26,7 +26,7 @@ _MAX_QUEUE_STALL_SECONDS = 300.0
 # With a terminal, the command and its wrapper script must fit into the exec URL. They cannot be sent on stdin, because
 # the terminal would echo and alter them.
 _MAX_TERMINAL_SCRIPT_BYTES = 100_000
-_MAX_START_ATTEMPTS = 5
+_MAX_START_RETRIES = 4
 _UTF8_CONTINUATION_BYTES = bytes(range(0x80, 0xC0))
 
 
@@ -75,7 +75,8 @@ class Executor:
         self._queues = queues
         self._missing_shells: set[_ShellInContainer] = set()
 
-    async def run(self, command: Command, max_output_bytes: int, *, truncate: bool = False) -> ExecResult:
+    async def run(self, command: Command, max_output_bytes: float, *, truncate: bool = False) -> ExecResult:
+        """Run a command to its end. `max_output_bytes` may be a float, such as 1e6 or infinity."""
         printed = {"stdout": bytearray(), "stderr": bytearray()}
         try:
             async with self.queued(command) as process:
@@ -99,13 +100,17 @@ class Executor:
     @asynccontextmanager
     async def queued(self, command: Command) -> AsyncIterator[AsyncProcess]:
         """Wait for a turn in the Sandbox's queue, then yield a running command, and send it its `input`."""
-        max_stall_seconds = _MAX_QUEUE_STALL_SECONDS if command.timeout_seconds is None else command.timeout_seconds
-        max_stall_seconds = max(max_stall_seconds, self._sockets.requests.timeout_seconds)
+        max_stall_seconds = self._max_stall_seconds(command)
         queue = self._queues.of(self._locator.last_read().uid)
         async with queue.slot(command.display_words[0], max_stall_seconds), self.process(command) as process:
             content = command.input if process.takes_input else None
             async with _sending_input(process, content):
                 yield process
+
+    def _max_stall_seconds(self, command: Command) -> float:
+        """Return how long a command waits in a queue that stands still. Its own timeout counts only from its start."""
+        seconds = _MAX_QUEUE_STALL_SECONDS if command.timeout_seconds is None else command.timeout_seconds
+        return max(seconds, self._sockets.requests.timeout_seconds)
 
     @asynccontextmanager
     async def process(self, command: Command) -> AsyncIterator[SupervisedProcess]:
@@ -122,11 +127,11 @@ class Executor:
 
     async def _start(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
         """Start a command, and try again a few times if a lost connection kept it from starting."""
-        for _ in range(_MAX_START_ATTEMPTS - 1):
+        for _ in range(_MAX_START_RETRIES):
             with suppress(Withdrawn):
                 return await self._start_once(stack, pod, command)
-            await stack.aclose()
-        return await self._start_once(stack, pod, command)
+            await stack.aclose()  # Clean up after this attempt. The emptied stack serves the next one.
+        return await self._start_once(stack, pod, command)  # This time, Withdrawn reaches the caller.
 
     async def _start_once(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
         """Start a command with the first shell that the image has, or else without one."""
@@ -166,7 +171,7 @@ class Executor:
         self, stack: AsyncExitStack, container: Container, wrapped: wrapper.Wrapper
     ) -> WrappedProcess:
         shell = await self._shell_for(container, wrapped)
-        process_class = ResumableProcess if shell.preparation.folder else WrappedProcess
+        process_class = ResumableProcess if shell.preparation.stores_output else WrappedProcess
         process = process_class(shell, wrapped, container)
         stack.push_async_callback(self._release, shell, process)
         stack.push_async_callback(process.abandon)
@@ -198,13 +203,14 @@ async def _open_terminal(container: Container, wrapped: wrapper.Wrapper) -> Shel
     if len(script) > _MAX_TERMINAL_SCRIPT_BYTES:
         raise ExecError(f"with tty, command and env must have less than {_MAX_TERMINAL_SCRIPT_BYTES} bytes")
     program = container.shell or wrapper.SHELLS[0]
-    words = [program, "-c", script.decode("utf-8", "replace")]
+    valid_script = script.decode("utf-8", "replace")  # The URL cannot carry bytes that are not UTF-8.
+    words = [program, "-c", valid_script]
     async with AsyncExitStack() as connection:
         socket = await container.exec(connection, words, stdin=wrapped.command.stdin, tty=True)
         return Shell(container.key, program, socket, connection.pop_all())
 
 
-async def _collect_output(process: AsyncProcess, printed: dict[str, bytearray], max_bytes: int) -> None:
+async def _collect_output(process: AsyncProcess, printed: dict[str, bytearray], max_bytes: float) -> None:
     """Add a command's output to its stream in `printed`. Raises OutputTooLarge beyond `max_bytes`."""
     remaining_bytes = max_bytes
     async for chunk in process:
@@ -218,7 +224,7 @@ async def _collect_output(process: AsyncProcess, printed: dict[str, bytearray], 
         remaining_bytes -= len(chunk.data)
 
 
-async def _collect_tails(process: AsyncProcess, printed: dict[str, bytearray], max_bytes: int) -> None:
+async def _collect_tails(process: AsyncProcess, printed: dict[str, bytearray], max_bytes: float) -> None:
     """Keep the last `max_bytes` of each stream in `printed`."""
     async for chunk in process:
         output = printed[chunk.stream]
@@ -237,9 +243,8 @@ async def _sending_input(process: AsyncProcess, content: bytes | None) -> AsyncI
         yield
         return
     if not process.can_close_stdin:
-        # An old API server cannot close a command's stdin, so `close_stdin` raises an error. Let it fail now, before
-        # any input is sent.
-        await process.close_stdin()
+        # Fail before any input is sent, because the command would never see the end of its input.
+        await process.close_stdin()  # This only raises the error that explains why.
     feeding = asyncio.create_task(_feed(process, content))
     try:
         yield

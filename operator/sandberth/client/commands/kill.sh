@@ -7,6 +7,7 @@ sb_denied=2
 sb_has_mark() {
   while read -r max kind rest; do
     [ "$kind" = resident ] || continue
+    # The line is "Max resident set SOFT HARD bytes". So this makes $1 the mark, and $3 the soft limit.
     set -- $2 $rest
     [ "$3" = "$1" ]
     return
@@ -14,8 +15,8 @@ sb_has_mark() {
   return 1
 }
 
-# The shell reads byte by byte, which is slow under gVisor, so each process is checked once. That is not enough while
-# the wrapper is unknown, and may be just about to mark one.
+# Like sb_has_mark, but remembers the processes without the mark, because reading is slow under gVisor. It remembers
+# nothing if the wrapper's process ID is unknown: the wrapper has then not been stopped, and may still mark a process.
 sb_is_marked() {
   case $unmarked in *" $1 "*) return 1 ;; esac
   sb_has_mark $1 $mark && return
@@ -23,6 +24,8 @@ sb_is_marked() {
   return 1
 }
 
+# Sends the signal $1 to the command's processes, and adds new ones to $found. Sets $found_more if there were new ones,
+# $alive if any is still alive, and $denied if one may not be signalled.
 sb_signal_all() {
   signal=$1 found_more= alive= denied=
   for folder in /proc/[0-9]*; do

@@ -6,6 +6,7 @@ sb_start_listener() {
   trap '' $sb_signals PIPE
   sb_sink=/dev/null
   [ "$sb_stdin" != frames ] || { sb_open_pipe || exit; sb_sink=/proc/self/fd/3; }
+  # A background job gets /dev/null as its input, so the connection is passed to it as 5.
   { (exec <&5 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&-; sb_listen) & } 5<&0 >$sb_sink
   sb_listener=$!
   if [ "$sb_stdin" = frames ]; then
@@ -21,6 +22,7 @@ sb_listen() {
   while read -r sb_key sb_kind sb_value && [ "$sb_key" = "$sb_frame_key" ]; do
     case $sb_kind in
       text) printf "$sb_value" ;;
+      # dd also fails if the command has closed its input. Only a killed dd may have left a part of the frame unread.
       bytes) dd bs=$sb_value count=1 iflag=fullblock || [ $? != 137 ] || break ;;
       end) exec >/dev/null ;;
       done) [ -z "$sb_folder" ] || rm -rf $sb_folder; exit 0 ;;
@@ -32,7 +34,8 @@ sb_listen() {
   exit 1
 }
 
-# The wrapper closes its end of the pipe when the command is over, unless it was killed itself.
+# Succeeds if the input has not ended, and the command may still be running. That is so while the wrapper holds the
+# pipe, which it closes when the command is over, and also if the wrapper itself was killed.
 sb_awaits_input() {
   [ -p /proc/self/fd/1 ] || return
   [ /proc/$$/fd/3 -ef /proc/self/fd/1 ] || [ ! -e /proc/$$/fd/0 ]
@@ -51,6 +54,7 @@ sb_send_pulses() {
   trap sb_stops=yes ALRM
   while :; do
     sleep $sb_pulse_seconds 6>&- &
+    # A code above 128 means that a signal has interrupted the wait. Any other failure means that sleep does not work.
     [ -n "$sb_stops" ] || wait $! || [ $? -gt 128 ] || break
     [ -z "$sb_stops" ] || break
     sb_report pulse

@@ -23,7 +23,7 @@ def pod_spec_of(sandbox: Mapping[str, Any], container: str) -> PodSpec:
     disk_limit = {"ephemeral-storage": sizes["ephemeralStorage"]} if "ephemeralStorage" in sizes else {}
     if "podTemplate" in spec:
         template = spec["podTemplate"]["spec"]
-        # A disk limit counts whichever container has it, so a nameless extra one can carry the Sandbox's.
+        # `storage` looks at the disk limits of all containers, so a nameless extra one can carry the Sandbox's limit.
         extra_container = {"resources": {"limits": disk_limit}}
         return {**template, "containers": [*template["containers"], extra_container]}
     reserved_memory = sizes.get("memory", 0)

@@ -132,7 +132,7 @@ class AsyncProcess:
             exit_code = error.exit_code
             self._unread.append(Chunk("stderr", f"{error}\n".encode()))
         except ExecError as error:
-            await self._interrupt(str(error))
+            await self._interrupt(str(error))  # This always raises.
         await self._finish(exit_code)
 
     async def _handle_break(self, symptom: str) -> None:

@@ -37,10 +37,14 @@ class CommandQueue:
             self._slots.release()
 
     async def _acquire(self, max_stall_seconds: float) -> None:
-        """Take a slot. Raises TimeoutError at a deadline that is extended whenever a slot is released."""
+        """Take a slot. Raises TimeoutError at a deadline that is extended whenever a slot is released.
+
+        Timing out and trying again would lose the place in the queue. So there is only one wait, and a separate timer
+        decides when to end it.
+        """
         loop = asyncio.get_running_loop()
         began_at = loop.time()
-        timeout = asyncio.timeout(None)
+        timeout = asyncio.timeout(None)  # It has no deadline until `check_progress` sets one.
         timer: asyncio.TimerHandle
 
         def check_progress() -> None:
@@ -49,7 +53,7 @@ class CommandQueue:
             if deadline > loop.time():
                 timer = loop.call_at(deadline, check_progress)
             else:
-                timeout.reschedule(loop.time())
+                timeout.reschedule(loop.time())  # Time out now.
 
         timer = loop.call_later(max_stall_seconds, check_progress)
         try:

@@ -53,8 +53,10 @@ class StreamReader:
                 self.before_start = (self.before_start + data[:position])[:_MAX_MESSAGE_BYTES]
             else:
                 output += data[:position]
+            if position == len(data):
+                break  # There is no report.
             report = _REPORT.match(data, position + len(self._prefix))
-            if report is None:
+            if report is None:  # The next chunk may complete it.
                 self._held_back = data[position:]
                 break
             self._record(report)

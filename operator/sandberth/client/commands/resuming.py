@@ -5,7 +5,6 @@ the client lacks, and the client keeps reading as if nothing had happened. A fol
 """
 
 from collections import Counter
-from contextlib import suppress
 from dataclasses import replace
 
 from sandberth.client import channels
@@ -31,7 +30,7 @@ class Withdrawn(ExecInterrupted):
 
 class ResumableProcess(WrappedProcess):
     def __init__(self, shell: Shell, wrapped: Wrapper, container: Container) -> None:
-        super().__init__(shell, wrapped, replace(container, retries_refusals=True))
+        super().__init__(shell, wrapped, replace(container, should_retry_rejections=True))
         self._timeout_kill_seconds = RECONNECT_SECONDS
         self._received_bytes: Counter[Stream] = Counter()
         self._follower: Shell | None = None
@@ -66,9 +65,11 @@ class ResumableProcess(WrappedProcess):
         await super()._handle_output(chunk)
 
     async def _handle_status(self, content: bytes) -> None:
-        exit_code = 0  # That is also what a restarting kubelet reports.
-        with suppress(ExecError):
+        try:
             exit_code = channels.exit_code_of(content)
+        except ExecError:
+            exit_code = 0  # Kubernetes has ended the stream, as when a restarting kubelet reports 0.
+        # A follower itself never exits with 0, so only another code counts as its failure.
         if self._follower is not None:
             if exit_code == wrapper.WITHDRAWN:
                 await self._remove_stored_output()
@@ -80,6 +81,8 @@ class ResumableProcess(WrappedProcess):
     async def _handle_break(self, symptom: str) -> None:
         await self._raise_if_timed_out()
         self._first_symptom = self._first_symptom or symptom
+        # A follower cannot carry input. Before the start report, follow all the same, because the command may turn out
+        # to be withdrawn, and can then be sent again. If it has started after all, `start` gives up.
         if self._start_report is not None and not self._has_sent_all_input:
             await self._interrupt(self._first_symptom)
         if self._failed_followers >= _MAX_FAILED_FOLLOWERS:

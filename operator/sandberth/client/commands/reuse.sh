@@ -2,6 +2,7 @@
 # decides whether the shell can run another. Starting a program is slow under gVisor, so builtins do most of the work.
 
 # Opens the reading end of a new pipe as 3. A here-document is one, except in bash before 5.1.
+# The caller gets the writing end by opening /proc/self/fd/3 for writing.
 sb_open_pipe() {
   command exec 3<<END && read -r sb_line <&3
 .
@@ -148,11 +149,13 @@ sb_retire() {
 # Runs the command in "$@". Returns only if the shell can run another one.
 sb_run() {
   sb_relays= sb_leftovers= sb_listener= sb_pulse= sb_senders= sb_storers= sb_tees=
+  # Sweep before a shell's first command, and before each one that stores its output.
   [ -n "$sb_has_swept" ] && [ -z "$sb_folder" ] || sb_sweep
   [ -z "$sb_folder" ] || sb_start_storing
   sb_start_relays || exec 4>&1 6>&9
   exec 3<&- 5<&-
   [ -z "$sb_user" ] || [ -n "$sb_own_uid" ] || sb_own_uid=$(id -u)
+  # A listener is needed if input comes in frames, or if output is stored.
   [ "$sb_stdin" != frames ] && [ -z "$sb_folder" ] || sb_start_listener
   [ -z "$sb_folder" ] || echo $sb_listener $sb_senders $sb_storers >>$sb_folder/claim
   sb_count_oom_kills
@@ -195,6 +198,7 @@ sb_confirm() {
 sb_can_use() {
   for sb_program; do command -v $sb_program >/dev/null || return; done
   sb_open_pipe
+  # Keep the exit code in $1, because a shell has no local variables.
   set -- $?
   exec 3<&-
   return $1

@@ -27,6 +27,7 @@ _ANSWER_SECONDS = 2.0
 _MAX_ANSWER_BYTES = 2_000
 _TRUE_WORDS = frozenset({"1", "true", "yes", "on"})
 _FALSE_WORDS = frozenset({"0", "false", "no", "off"})
+_UNPREPARED = Preparation(pid=0, reads_frames=False, folder="")
 
 
 class ContainerKey(NamedTuple):
@@ -49,7 +50,7 @@ class Shell:
     program: str
     socket: PingingWebSocket
     connection: AsyncExitStack
-    preparation: Preparation = field(default=Preparation(pid=0, reads_frames=False, folder=""))
+    preparation: Preparation = _UNPREPARED
     opened_at: float = field(default_factory=lambda: asyncio.get_running_loop().time())
 
     async def send(self, script: str) -> None:
@@ -60,7 +61,7 @@ class Shell:
 
     async def prepare(self, wrapped: Wrapper) -> None:
         """Wait until the shell is ready for a command. Raises NoAnswer."""
-        is_new = self.preparation.pid == 0
+        is_new = not self.preparation.has_pid
         await self.send(wrapped.preparation_script(is_first=is_new))
         stdout = b""
         stderr = b""
@@ -96,10 +97,10 @@ class IdleShells:
     def keep(self, shell: Shell) -> None:
         loop = asyncio.get_running_loop()
         expires_at = min(loop.time() + IDLE_SECONDS, shell.opened_at + MAX_AGE_SECONDS)
-        self._timers[shell] = loop.call_at(expires_at, self._discard, shell)
+        self._timers[shell] = loop.call_at(expires_at, self._begin_closing, shell)
         if len(self._timers) > _MAX_IDLE_SHELLS:
             longest_idle = next(iter(self._timers))
-            self._discard(longest_idle)
+            self._begin_closing(longest_idle)
 
     async def take(self, container_key: ContainerKey, wrapped: Wrapper) -> Shell | None:
         """Return a shell that is ready for the command, or None. The newest comes first, so that spare ones expire."""
@@ -109,7 +110,7 @@ class IdleShells:
             has_expired = asyncio.get_running_loop().time() >= timer.when()
             if not has_expired and await self._try_to_prepare(shell, wrapped):
                 return shell
-            self._discard(shell)
+            self._begin_closing(shell)
         return None
 
     def _newest_in(self, container_key: ContainerKey) -> Shell | None:
@@ -125,7 +126,7 @@ class IdleShells:
             self.discard(shell.container_key.sandbox_uid)  # The Sandbox's other shells would probably time out too.
             return False
         except asyncio.CancelledError:
-            self._discard(shell)
+            self._begin_closing(shell)
             raise
         return True
 
@@ -133,14 +134,14 @@ class IdleShells:
         """Begin to close the idle shells of a Sandbox."""
         shells = [shell for shell in self._timers if shell.container_key.sandbox_uid == sandbox_uid]
         for shell in shells:
-            self._discard(shell)
+            self._begin_closing(shell)
 
     async def close(self) -> None:
         for shell in list(self._timers):
-            self._discard(shell)
+            self._begin_closing(shell)
         await asyncio.gather(*self._closing, return_exceptions=True)
 
-    def _discard(self, shell: Shell) -> None:
+    def _begin_closing(self, shell: Shell) -> None:
         if (timer := self._timers.pop(shell, None)) is not None:
             timer.cancel()
         task = asyncio.create_task(shell.connection.aclose())

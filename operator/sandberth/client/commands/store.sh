@@ -14,6 +14,7 @@ sb_make_folder() {
   case $1 in "~" | "~/"*) sb_work=$HOME${1#?} ;; *) sb_work=${1:-.} ;; esac
   shift
   for sb_place; do
+    # Skip this place if it is the working folder, or if its parent is, other than the root.
     [ "$sb_work" -ef $sb_place ] || [ "$sb_work" -ef "${sb_place%/*}" ] && continue
     sb_folder=${sb_place%/}/.sandberth-output-$$-$sb_token
     mkdir -m 700 $sb_folder || continue
@@ -40,6 +41,7 @@ sb_sweep() {
 sb_claim() {
   set -C
   printf "$1" >$sb_folder/claim
+  # Keep the exit code in $1.
   set -- $?
   set +C
   return $1
@@ -72,13 +74,13 @@ sb_split() {
 }
 
 # Copies its input to 3, in rounds of at most 256 KiB. It stops at the first failure, so the file never has a gap.
-# Both storers may be about to start a round, and the folder needs some room itself.
 sb_store() {
   while sb_summary=$(LC_ALL=C exec dd bs=4096 count=64 2>&1 >&3); do
     sb_summary=${sb_summary%% records in*}
     sb_reads=${sb_summary##*[!0-9+]} # Such as 3+5, for full and partial blocks.
     [ $(($sb_reads)) = 64 ] || return
     set -- $(exec wc -c $sb_folder/out $sb_folder/err)
+    # Leave room for one more round of each of the two storers, and 64 KiB for the folder itself.
     [ $(($1 + $3)) -le $((sb_max_stored_bytes - 576 * 1024)) ] || break
   done
   [ ! -e $sb_folder/out ] || true >$sb_folder/full
@@ -115,7 +117,8 @@ sb_follow() {
     sb_read_process /proc/$sb_sender && [ $sb_parent = $sb_wrapper ] && kill -s KILL $sb_sender
   done
 
-  # This connection may be lost too, and writes to it would then block for ever.
+  # This connection may be lost too, and writes to it would then block for ever. The client sends nothing more, so this
+  # read returns only when the connection ends. It then kills the follower's process group.
   { (read -r sb_line <&5; kill -s KILL -$$) & } 5<&0
   until [ -n "$sb_is_last" ]; do
     sb_may_store_more || sb_is_last=yes
@@ -126,9 +129,11 @@ sb_follow() {
   done
   kill -s KILL $!
   wait
+  # The client reads this code only if the output had no end report, so it always means a failure.
   exit 1
 }
 
+# Sleeps 0.02 s while $sb_polls has one digit, and 0.1 s while it has two. Later, or if sleep takes no fractions, 1 s.
 sb_pause() {
   case $sb_polls in ?) sleep 0.02 ;; ??) sleep 0.1 ;; *) false ;; esac || sleep 1
 }

@@ -102,9 +102,9 @@ class WrappedProcess(SupervisedProcess):
         streams: tuple[Stream, ...] = ("stdout",) if wrapped.command.tty else ("stdout", "stderr")
         self._readers = {stream: StreamReader(wrapped.token) for stream in streams}
         self._kill_task: asyncio.Task[bytes] | None = None
-        # How long the kill script may take to get through: for `kill`, and when the command has timed out.
-        self._kill_seconds = SCRIPT_SECONDS
-        self._timeout_kill_seconds = SCRIPT_SECONDS
+        # How long the kill script may take to get through. `ResumableProcess` changes both limits.
+        self._kill_seconds = SCRIPT_SECONDS  # For `kill`.
+        self._timeout_kill_seconds = SCRIPT_SECONDS  # For a command that has timed out.
 
     async def start(self) -> None:
         """Send the command, and wait until it has started. Its timeout counts from then.
@@ -119,6 +119,7 @@ class WrappedProcess(SupervisedProcess):
             await self._read_until_start(seconds)
         except TimeoutError:
             await self._handle_break(f"the node did not start {self.command[0]} within {seconds:g} s")
+            # Only a `ResumableProcess` gets here, after it has reconnected. Otherwise `_handle_break` raises.
             await self._read_until(lambda: self._start_report is not None)
         self._socket.confirm_sent()
         self._socket.has_pulse = self._sends_frames
@@ -139,7 +140,7 @@ class WrappedProcess(SupervisedProcess):
         if self._is_over or self._timer.has_killed:
             return
         # Without the wrapper's process ID, the kill script finds the command only once it has started.
-        if not self._preparation.pid:
+        if not self._preparation.has_pid:
             with suppress(TimeoutError, ExecError):
                 await self._read_until_start(_LATE_START_SECONDS)
         if not self._is_over:
@@ -152,7 +153,7 @@ class WrappedProcess(SupervisedProcess):
             self._kill_task = asyncio.create_task(self._container.run_script(script, self._kill_seconds))
         answer = await asyncio.shield(self._kill_task)
         # Without the wrapper's process ID, the script may have missed a command that was just starting.
-        return answer == wrapper.DONE and self._preparation.pid != 0
+        return answer == wrapper.DONE and self._preparation.has_pid
 
     async def write(self, data: bytes | str) -> None:
         if not self._sends_frames:
@@ -212,7 +213,7 @@ class WrappedProcess(SupervisedProcess):
     async def _expire(self) -> ExecError | None:
         if self._end_report is not None or self._start_report is None:
             return None
-        script = self._wrapper.kill_script(self._preparation, is_timeout=True, pid=self._start_report.pid)
+        script = self._wrapper.kill_script(self._preparation, is_timeout=True, command_pid=self._start_report.pid)
         answer = await self._container.run_script(script, self._timeout_kill_seconds)
         if answer == wrapper.HAS_ENDED:
             return None
@@ -221,6 +222,7 @@ class WrappedProcess(SupervisedProcess):
     async def _send(self, message: bytes) -> None:
         if self._is_over or self._end_report is not None:
             raise self._error or ExecInterrupted(f"{self.command[0]} has ended and takes no more input")
+        # Drop input for a command that takes none, because the shell would run it as a script.
         if self.takes_input or self._wrapper.command.tty:
             await super()._send(message)
 
@@ -237,9 +239,9 @@ class WrappedProcess(SupervisedProcess):
             await self._finish_as_reported(self._end_report)
 
     async def _finish_as_reported(self, end: End) -> None:
-        start = self._start_report
-        if start is not None and self._timer.was_exceeded_by(end.uptime_seconds - start.uptime_seconds):
+        if self._has_overrun_timeout(end):
             await self._raise_if_timed_out()
+            # The timer found the command already ended, so it has no error and has not killed what the command left.
             killed = await self.kill()
             self._fail(await self._timeout_error(killed=killed))
         await self._release(end)
@@ -249,11 +251,15 @@ class WrappedProcess(SupervisedProcess):
         self.out_of_memory = end.out_of_memory
         await self._finish(end.exit_code)
 
+    def _has_overrun_timeout(self, end: End) -> bool:
+        start = self._start_report
+        return start is not None and self._timer.was_exceeded_by(end.uptime_seconds - start.uptime_seconds)
+
     async def _release(self, end: End) -> None:
         """Tell the wrapper that its reports have arrived, so that it can clean up."""
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
             async with asyncio.timeout(_RELEASE_SECONDS):
-                if self._sends_frames or self._preparation.folder:
+                if self._sends_frames or self._preparation.stores_output:
                     await self._socket.send_bytes(frames.done(self._wrapper.frame_key))
                 if not end.is_shell_reusable and self._socket.protocol == channels.V5:
                     await self._socket.send_bytes(channels.end_of_input())
@@ -264,10 +270,11 @@ class WrappedProcess(SupervisedProcess):
         cause = channels.describe_shell_exit(content)
         if self._start_report is None:
             cause = f"{cause} {self._output_before_start()}".strip()
-        if not self._preparation.pid:  # With a terminal, no earlier request has tried the shell or the container.
+        if not self._preparation.has_pid:  # With a terminal, no earlier request has tried the shell or the container.
             if channels.cannot_start_program(self._shell.program, cause):
                 self._fail(NoShell(cause))
             if "container not found" in cause:
+                # `_fail` takes only an ExecError. Mark the end here, so that `abandon` does not try to kill.
                 self._is_over = True
                 raise await self._container.not_running_error(cause)
         await self._handle_break(f"{self.command[0]} returned no exit code: {cause}")

@@ -14,16 +14,19 @@ _CLOCK_STEP_SECONDS = 0.01  # The precision of /proc/uptime.
 
 
 class Timer:
-    """Calls `expire` after `seconds`. That returns the error for the caller, or None if the command had ended."""
+    """Calls `expire` after `seconds`, and then interrupts the command's reads and writes.
+
+    `expire` ends the command and returns the error for its caller, or None if the command had already ended.
+    """
 
     def __init__(self, seconds: float | None, expire: Callable[[], Coroutine[Any, Any, ExecError | None]]) -> None:
         self.seconds = seconds
         self._expire = expire
         self._alarm: asyncio.TimerHandle | None = None
-        self._expiry: asyncio.Task[None] | None = None
+        self._expiry: asyncio.Task[None] | None = None  # Runs `expire` once the alarm has gone off.
         self._error: ExecError | None = None
         self._grace_ends_at: float | None = None
-        self._limits: set[asyncio.Timeout] = set()
+        self._limits: set[asyncio.Timeout] = set()  # One for each read or write that is under way.
 
     def start(self) -> None:
         if self.seconds is not None:
@@ -74,8 +77,10 @@ class Timer:
 
     async def _run_expiry(self) -> None:
         self._error = await self._expire()
+        if not self._limits:
+            return  # The next read or write starts the grace period.
+        self._start_grace_period_if_due()
         for limit in self._limits:
-            self._start_grace_period_if_due()
             limit.reschedule(self._grace_ends_at)
 
     def _start_grace_period_if_due(self) -> None:

@@ -48,6 +48,9 @@ _PREPARATION = re.compile(rb" (?P<pid>\d{1,10}) (?P<input>frames|raw) (?P<folder
 # wrapper.sh exits with these codes if it cannot switch to the requested user or working directory.
 _WRONG_USER = 77
 _WRONG_CWD = 78
+# The file descriptors on which wrapper.sh holds the command's output, and prints its reports.
+_STDOUT_FD = 4
+_STDERR_FD = 6
 # Fails as `exec` would, and keeps a program's name from being read as an option.
 _FIND_PROGRAM = """fail() { echo "$2" >&2; exit $1; }
 case $1 in
@@ -102,7 +105,16 @@ class Preparation(NamedTuple):
 
     pid: int
     reads_frames: bool
-    folder: str  # It is "" if output is not stored.
+    folder: str  # Where the output is stored, or "".
+
+    @property
+    def has_pid(self) -> bool:
+        """Whether the shell has answered with its process ID. A shell with a terminal is never asked to prepare."""
+        return self.pid != 0
+
+    @property
+    def stores_output(self) -> bool:
+        return bool(self.folder)
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,9 +144,15 @@ class Wrapper:
     def frame_key(self) -> str:
         return self.token[:8]
 
+    @property
+    def _mark_bytes(self) -> int:
+        """The mark as /proc shows it. `ulimit` sets it in KiB."""
+        return self.mark_kib * 1024
+
     def shell_command(self, shell: str) -> list[str]:
-        """Return the command that reads scripts from its input. The number tells shells apart in the audit log."""
-        return [shell, "-s", str(self.mark_kib * 1024)]
+        """Return the command that reads scripts from its input."""
+        audit_id = str(self._mark_bytes)  # The shell ignores this argument, but it tells shells apart in the audit log.
+        return [shell, "-s", audit_id]
 
     def preparation_script(self, *, is_first: bool) -> str:
         """Return the script to which a shell answers with a line on both streams, unless it is no longer usable."""
@@ -157,7 +175,7 @@ class Wrapper:
         """Return the script that runs the command in a shell that has prepared for it."""
         embedded = self.command.input if self.embeds_input else None
         settings = _assignments(
-            streams="4 6",  # The file descriptors of the command's stdout and stderr.
+            streams=f"{_STDOUT_FD} {_STDERR_FD}",
             stdin=self._input_mode(preparation),
             input=frames.printf_format(embedded or b"", _NEEDS_ESCAPE),
             frame_key=self.frame_key,
@@ -171,19 +189,21 @@ class Wrapper:
 
     def terminal_script(self) -> str:
         run = f"sb_run_in_terminal {shlex.join(self._words())}"
-        return _as_one_command(_WRAPPER, self._command_variables(), _assignments(streams="4"), run)
+        settings = _assignments(streams=_STDOUT_FD)  # A terminal merges stderr into stdout, so one report is enough.
+        return _as_one_command(_WRAPPER, self._command_variables(), settings, run)
 
-    def kill_script(self, preparation: Preparation, *, is_timeout: bool = False, pid: int = 0) -> str:
+    def kill_script(self, preparation: Preparation, *, is_timeout: bool = False, command_pid: int = 0) -> str:
         """Return a script that kills the wrapper and all processes of its command, and removes the stored output.
 
-        For a timeout they get time to clean up, and nothing happens if the process `pid` has ended.
+        For a timeout they get time to clean up, and nothing happens if the process `command_pid` has already ended.
         """
         lines = [_SHORT_SCRIPT_PREAMBLE, _KILL]
-        if pid:
-            lines.append(f"sb_has_ended_by_itself {pid} {preparation.pid} {preparation.folder} && echo ended && exit")
-        wrapper_pid = preparation.pid or "none"
-        lines.append(f"sb_kill {wrapper_pid} {self.mark_kib * 1024} {_yes_if(is_timeout)} && echo done")
-        if preparation.folder:
+        wrapper_pid = preparation.pid
+        if command_pid:
+            has_ended = f"sb_has_ended_by_itself {command_pid} {wrapper_pid} {preparation.folder}"
+            lines.append(f"{has_ended} && echo ended && exit")
+        lines.append(f"sb_kill {wrapper_pid or 'none'} {self._mark_bytes} {_yes_if(is_timeout)} && echo done")
+        if preparation.stores_output:
             lines.append(f"rm -rf {preparation.folder}")
         return "\n".join(lines)
 
@@ -209,7 +229,7 @@ class Wrapper:
             group=group,
             env_removed=shlex.join(removed),
             env_added=shlex.join(added),
-            env_can_start=_yes_if(_env_can_start(command)),
+            env_can_start=_yes_if(_can_run_through_env(command)),
             is_overcommitted=_yes_if(self.memory.is_overcommitted),
             is_own_script=_yes_if(bool(command.purpose)),
         )
@@ -271,7 +291,7 @@ def _yes_if(condition: bool) -> str:
 
 def _env_arguments(command: Command) -> tuple[list[str], list[str]]:
     """Return the arguments with which the program `env` removes, and then adds, the command's variables."""
-    if command.env and not _env_can_start(command):
+    if command.env and not _can_run_through_env(command):
         raise ExecError('env= needs a command name that has no "=" and does not start with "-"')
     removed: list[str] = []
     added: list[str] = []
@@ -283,7 +303,7 @@ def _env_arguments(command: Command) -> tuple[list[str], list[str]]:
     return removed, added
 
 
-def _env_can_start(command: Command) -> bool:
+def _can_run_through_env(command: Command) -> bool:
     """Return whether the program `env` would read the command's first word as a program."""
     program = command.words[0]
     return "=" not in program and not program.startswith("-")

@@ -84,6 +84,7 @@ sb_start() {
 '
   [ -z "$sb_env_can_start" ] || for sb_variable in $sb_environment; do
     case ${sb_variable%%=*} in
+      # These patterns match a name that a shell variable cannot have, unless it starts with "-" like an option of env.
       [!A-Za-z_-]* | [!-]*[!A-Za-z0-9_]*) set -- "$(printf %s "$sb_variable" | tr '\001' '\n')" "$@" ;;
     esac
   done 2>/dev/null
@@ -141,4 +142,5 @@ sb_path=$PATH PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH
 exec 9>&2 2>/dev/null # The shell's own messages, such as "Killed", are not output of the command.
 sb_signals='HUP INT QUIT TERM USR1 USR2' # These reach the wrapper with Ctrl-C, `kill 0` or `pkill sh`.
 trap : $sb_signals
+# The container's variables, one on each line. A newline within a value becomes the byte 1.
 sb_environment=$(tr '\000\n' '\n\001' </proc/$$/environ)
