@@ -45,9 +45,10 @@ def pack(source: Path, name: str | None) -> Iterator[bytes]:
     yield bytes(block) + end_of_archive
 
 
-def _pieces(source: Path, root: str | None) -> Iterator[bytes]:
+def _pieces(source: Path, root_name: str | None) -> Iterator[bytes]:
+    """Yield each entry's header and content. Without `root_name`, the folder `source` gets no entry of its own."""
     first_names: dict[tuple[int, int], str] = {}
-    pending = [(str(source), root)]
+    pending = [(str(source), root_name)]  # Each local path, with its name in the archive.
     while pending:
         path, name = pending.pop()
         status = os.lstat(path)
@@ -66,10 +67,7 @@ def _pieces(source: Path, root: str | None) -> Iterator[bytes]:
 
 
 def _header(path: str, name: str, status: os.stat_result, first_names: dict[tuple[int, int], str]) -> tarfile.TarInfo:
-    """Return an entry's header, and record a hard-linked file in `first_names`.
-
-    That maps a device and an inode to the first name under which the file was archived. Later names link to it.
-    """
+    """Return an entry's header. A file with several names is stored under the first, and later names link to that."""
     info = tarfile.TarInfo(name)
     info.type = _TAR_TYPES[stat.S_IFMT(status.st_mode)]
     info.mode = status.st_mode & _KEPT_MODE_BITS
@@ -77,15 +75,23 @@ def _header(path: str, name: str, status: os.stat_result, first_names: dict[tupl
     if info.issym():
         info.linkname = os.readlink(path)
     elif info.isreg():
-        first_name = name
-        if status.st_nlink > 1:
-            first_name = first_names.setdefault((status.st_dev, status.st_ino), name)
+        first_name = _record_name(name, status, first_names)
         if first_name == name:
             info.size = status.st_size
         else:
             info.type = tarfile.LNKTYPE
             info.linkname = first_name
     return info
+
+
+def _record_name(name: str, status: os.stat_result, first_names: dict[tuple[int, int], str]) -> str:
+    """Return the first name under which a file was archived. `first_names` holds those of hard-linked files."""
+    if status.st_nlink <= 1:
+        return name
+    inode = (status.st_dev, status.st_ino)
+    if inode not in first_names:
+        first_names[inode] = name
+    return first_names[inode]
 
 
 def content_of(path: str, size: int) -> Iterator[bytes]:
@@ -106,7 +112,11 @@ class _ForwardOnlyFile:
     def __init__(self, stream: IO[bytes]) -> None:
         self._stream = stream
         self._position = 0
-        self.header_bytes = 0  # What `tarfile` has read for the current entry. Content goes through `copy` instead.
+        self._header_bytes = 0  # What `tarfile` has read for the current entry. Content goes through `copy` instead.
+
+    def begin_entry(self) -> None:
+        """Start counting anew, because `_MAX_HEADER_BYTES` applies to each entry."""
+        self._header_bytes = 0
 
     def tell(self) -> int:
         return self._position
@@ -115,8 +125,8 @@ class _ForwardOnlyFile:
         self.read(position - self._position)
 
     def read(self, size: int) -> bytes:
-        self.header_bytes += size
-        if size < 0 or self.header_bytes > _MAX_HEADER_BYTES:
+        self._header_bytes += size
+        if size < 0 or self._header_bytes > _MAX_HEADER_BYTES:
             raise tarfile.ReadError("a header has a wrong size")
         return self._read_exactly(size)
 
@@ -147,8 +157,9 @@ def unpack(stream: IO[bytes], target: Path) -> None:
             unpacker = _Unpacker(source, str(target))
             while info := archive.next():
                 unpacker.add(info)
-                source.header_bytes = 0
-                archive.members.clear()  # type: ignore[attr-defined]  # Do not keep every header in memory.
+                source.begin_entry()
+                # `tarfile` would keep every header in memory.
+                archive.members.clear()  # type: ignore[attr-defined]
             unpacker.finish()
     except (tarfile.TarError, ValueError, OverflowError, RecursionError, IndexError) as error:
         raise FileError(f"the Sandbox sent a damaged archive: {error}") from error

@@ -29,6 +29,7 @@ from sandberth.client.files.running import RunningScript
 from sandberth.core.errors import SandberthError
 
 # One line of `scripts.LIST`: the mode in hexadecimal, the size, the modification time and the name.
+# A slash ends the name, which may contain newlines. The time is cut to ten digits, so that it fits into a datetime.
 _ENTRY = re.compile(rb"([0-9a-f]{1,4}) (\d{1,19}) (-?\d{1,10})\d* \./([^/]+)/\n")
 _MAX_TRIES = 3
 Kind = Literal["file", "folder", "link", "other"]
@@ -123,18 +124,20 @@ class AsyncFiles:
         local = local_source(source)
         name = copied_name(with_slashes(source))
         if local.is_dir():
-            uploading = self._script(scripts.UPLOAD_FOLDER, destination, stdin=True, user=user, timeout=timeout)
+            uploading = self._run_script(scripts.UPLOAD_FOLDER, destination, stdin=True, user=user, timeout=timeout)
             async with uploading as script:
-                goes_into_a_folder = await script.read() == b"d"
+                goes_into_a_folder = await script.read() == scripts.DESTINATION_IS_FOLDER
+                # Otherwise the script unpacks in the destination's parent, so the copy gets the destination's name.
                 root_name = name if goes_into_a_folder else posixpath.basename(destination)
-                archive_root = None if root_name == "." else f"./{root_name}"
+                copies_only_contents = root_name == "."
+                archive_root = None if copies_only_contents else f"./{root_name}"
                 await script.send(archives.pack(local, archive_root))
         else:
             status = local.stat()
             mode = status.st_mode & 0o777
             modified_at = int(status.st_mtime)
             options = (*_write_options(mode, status.st_size), name, str(modified_at))
-            uploading = self._script(scripts.WRITE, destination, *options, stdin=True, user=user, timeout=timeout)
+            uploading = self._run_script(scripts.WRITE, destination, *options, stdin=True, user=user, timeout=timeout)
             async with uploading as script:
                 await script.send(archives.content_of(str(local), status.st_size))
 
@@ -143,7 +146,7 @@ class AsyncFiles:
     ) -> None:
         """Copy a file or folder out of the Sandbox, by the rules of `upload`. Only `destination` is written to."""
         target = local_path(destination)
-        async with self._script(scripts.DOWNLOAD, source, user=user, timeout=timeout) as script:
+        async with self._run_script(scripts.DOWNLOAD, source, user=user, timeout=timeout) as script:
             goes_into_a_folder = with_slashes(destination).endswith(("/", "/.")) or target.is_dir()
             if goes_into_a_folder:
                 target /= copied_name(source)
@@ -151,7 +154,7 @@ class AsyncFiles:
 
     async def _output_of(
         self,
-        text: str,
+        script_text: str,
         path: AnyPath,
         *options: str,
         content: bytes | None = None,
@@ -165,7 +168,9 @@ class AsyncFiles:
         while True:
             tries += 1
             try:
-                running = self._script(text, path, *options, stdin=stdin, content=content, user=user, timeout=timeout)
+                running = self._run_script(
+                    script_text, path, *options, stdin=stdin, content=content, user=user, timeout=timeout
+                )
                 async with running as script:
                     return await script.read_all(max_bytes)
             except ExecInterrupted as error:
@@ -173,9 +178,9 @@ class AsyncFiles:
                     raise
 
     @asynccontextmanager
-    async def _script(
+    async def _run_script(
         self,
-        text: str,
+        script_text: str,
         path: AnyPath,
         *options: str,
         stdin: bool = False,
@@ -186,7 +191,7 @@ class AsyncFiles:
         """Yield a running script. With `stdin`, its input is `content`, or else whatever the caller sends."""
         subject = f"{self._name}:{path}"
         command = Command(
-            ("sh", "-c", text, "sh", remote_path(path), *options),
+            ("sh", "-c", script_text, "sh", remote_path(path), *options),
             self._container,
             user=user_of(user),
             timeout_seconds=seconds_of(timeout),

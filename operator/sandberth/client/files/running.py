@@ -16,6 +16,7 @@ from sandberth.client.tasks import cancel
 from sandberth.client.threads import in_thread
 
 _MAX_STDERR_BYTES = 20_000  # This is enough for a message that repeats a long path.
+_MAX_IGNORED_STDOUT_BYTES = 20_000  # A script that receives input should print nothing meanwhile.
 _SHOWN_CHARACTERS = 1_000
 _UNPACK_BUFFER_BYTES = 2**18
 _SHELL_PREFIX = re.compile(r"^sh: (line )?(\d+: )?")
@@ -63,12 +64,12 @@ class RunningScript:
                 await self._process.close_stdin()
 
         feeding = asyncio.create_task(feed())
-        reading = asyncio.create_task(self.read_all(_MAX_STDERR_BYTES))
+        reading = asyncio.create_task(self.read_all(_MAX_IGNORED_STDOUT_BYTES))
         try:
             await asyncio.wait([feeding, reading], return_when=asyncio.FIRST_COMPLETED)
             if not reading.done():
-                await feeding
-            await reading
+                await feeding  # Raise a local error now, because the script would wait for more input for ever.
+            await reading  # Raise the script's own error, if any.
         finally:
             await cancel(feeding, reading)
 
@@ -91,9 +92,10 @@ class RunningScript:
                     await asyncio.get_running_loop().sock_sendall(sender, data)
                     data = await self.read()
         finally:
+            # A thread cannot be cancelled, so wait for it. If the script has failed, that error takes precedence.
             await asyncio.gather(unpacking, return_exceptions=True)
         await unpacking
-        await self.read_all(MAX_OUTPUT_BYTES)
+        await self.read_all(MAX_OUTPUT_BYTES)  # Read to the script's end, because tar may fail after a valid archive.
 
 
 def _shortened(message: str) -> str:

@@ -9,7 +9,13 @@ from typing import Final
 from sandberth.client.commands.wrapper import PROTECTED_MARK_KIB
 from sandberth.client.shellfiles import load_script
 
-# Opening a named pipe, or reading a device such as a terminal, could block for ever, so `is_file` rejects them.
+# Every script starts with this. It sets $path, and defines these functions, which exit if they fail:
+#
+#   need PROGRAM...   checks that the image has the programs. $instead adds advice to the message.
+#   exists            checks that $path exists. If not, `ls` shows whether a parent is forbidden or is a file.
+#   is_file           rejects a folder, and also a pipe or a device such as a terminal, which could block for ever.
+#   make_folder PATH  creates a folder and its parents.
+#   enter PATH        changes to a folder.
 _COMMON = """export LC_ALL=C
 fail() { echo "$1" >&2; exit 1; }
 need() { for program; do command -v $program >/dev/null || fail "the image has no $program$instead"; done; }
@@ -29,11 +35,14 @@ enter() { [ -x "$1" ] || fail "Permission denied"; cd "$1" || exit; }
 case $1 in "~/"*) path=$HOME/${1#??};; *) path=$1;; esac
 instead= missing="No such file or directory"
 """
+# The start of the scripts that need tar.
 _TAR = _COMMON + 'instead="; install it there, or use files.read and files.write of the Python client"; need tar; '
 READ: Final = _COMMON + 'need cat; exists; is_file; exec cat "$path"'
+# Prints each entry's mode, size, modification time and name, and a slash to end the name.
 LIST: Final = f"""{_COMMON}need find stat; exists; [ -d "$path" ] || fail "it is not a folder: Not a directory"
 enter "$path"; exec find . -mindepth 1 -maxdepth 1 -exec stat -c '%f %s %Y %n/' {{}} +"""
 WRITE: Final = f"{_COMMON}protected_mark={PROTECTED_MARK_KIB}\n{load_script('files/write.sh')}"
+# Prints an archive of a folder as ".", or of a single file. A symlink is followed only if it is $path itself.
 DOWNLOAD: Final = f"""{_TAR}exists; if [ -d "$path" ]; then enter "$path"; exec tar -cf - .
 else enter "${{path%/*}}/"; exec tar -chf - "./${{path##*/}}"; fi"""
 # When this script is ready for input, it prints "d" if the destination is a folder, and "." otherwise. The option
@@ -44,3 +53,4 @@ if [ -d "$path" ]; then enter "$path"; printf d
 elif [ -e "$path" ]; then fail "a folder cannot replace a file: Not a directory"
 else make_folder "${{path%/*}}"; enter "${{path%/*}}/"; printf .
 fi; exec tar $links -xpof -"""
+DESTINATION_IS_FOLDER: Final = b"d"

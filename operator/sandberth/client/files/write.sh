@@ -5,6 +5,7 @@ mode=$2 size=$3 temporary_name=$4 upload_name=$5 modified=$6
 
 # Measures the temporary file, and the old file $1 if there is one.
 read_sizes() {
+  # Without stat, fall back on wc, which may have to read the files.
   set -- $(stat -Lc %s "$temporary" "$@" 2>/dev/null || for file in "$temporary" "$@"; do wc -c <"$file"; done)
   received_bytes=$1 old_bytes=$2
 }

@@ -75,7 +75,7 @@ async def confirmed_stream(
     opened: Callable[[], None] = lambda: None,
 ) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of one log stream, unless `confirm` raises because it may come from another Pod."""
-    checks: list[asyncio.Task[None]] = []  # It is empty until the stream has opened.
+    checks: list[asyncio.Task[None]] = []  # `start_check` adds the check when the stream opens, before any chunk.
 
     def start_check() -> None:
         # The check cannot wait for the first output, because the Pod may be replaced right after printing it.
@@ -142,7 +142,8 @@ class FollowedLog:
                 worked_at = time.monotonic()
                 failures = 0
             # 2. Stop if the container has ended and all of its log has been delivered.
-            if await self._settle(attempt):
+            is_log_over = await self._record_end_of_stream(attempt)
+            if is_log_over:
                 return
             # 3. Open a new log stream, unless all streams have failed for `retry_seconds`.
             failures += 1
@@ -167,12 +168,12 @@ class FollowedLog:
     async def _stream(self, attempt: _Attempt) -> AsyncGenerator[bytes, None]:
         """Yield the new bytes of one stream, and record the result in `attempt`. Raise errors that would recur."""
         gaps_before = self._position.gaps
-        waiting_since = math.inf  # A stream that never opens must not count as working.
+        silent_since = math.inf  # The silence counts only once the stream has opened.
 
         def opened() -> None:
-            nonlocal waiting_since
+            nonlocal silent_since
             self._was_opened = True
-            waiting_since = time.monotonic()
+            silent_since = time.monotonic()
 
         try:
             await self._resolve_tail()
@@ -189,8 +190,10 @@ class FollowedLog:
                             LOG.warning("the node rotated the log while it was followed, so some output may be missing")
                         attempt.has_output = True
                         yield output
-                    if output or not self._position.node_error:
-                        waiting_since = time.monotonic()
+                    # The kubelet's final error message does not undo the time for which the stream has worked.
+                    is_only_an_error = not output and bool(self._position.node_error)
+                    if not is_only_an_error:
+                        silent_since = time.monotonic()
         except ApiError as error:
             attempt.error = error
             # A kubelet that has just restarted rejects requests for Pods that it does not know yet.
@@ -201,9 +204,9 @@ class FollowedLog:
             attempt.error = error
             if self._connection.is_closed:
                 raise
-        attempt.has_worked = attempt.has_output or time.monotonic() - waiting_since >= _WORKING_SECONDS
+        attempt.has_worked = attempt.has_output or time.monotonic() - silent_since >= _WORKING_SECONDS
 
-    async def _settle(self, attempt: _Attempt) -> bool:
+    async def _record_end_of_stream(self, attempt: _Attempt) -> bool:
         """Update what is known after a stream, and return whether the log is over. Raises LogLost."""
         node_error = self._position.node_error
         # 1. No more output will come if a log stream that was opened after the container's exit delivered nothing.
@@ -214,10 +217,10 @@ class FollowedLog:
             if node_error:
                 raise LogLost(node_error)
         # 2. Note whether the stream ended cleanly. One that the kubelet refused to serve changes nothing.
-        was_refused = attempt.is_rejected or bool(node_error)
+        has_no_error = attempt.error is None and not node_error
         if attempt.is_broken:
             self._is_drained = False
-        elif attempt.has_worked or not was_refused:
+        elif attempt.has_worked or has_no_error:
             self._is_drained = True
         # 3. Let the container's state decide. After a clean end, its exit may take a moment to show in the status.
         wait_seconds = _STATUS_SECONDS if attempt.error is None else 0.0
@@ -231,7 +234,10 @@ class FollowedLog:
         return await self._has_received_last_line()
 
     async def _has_received_last_line(self) -> bool:
-        """Fetch only that line, which is faster than a new stream that repeats the last second or two."""
+        """Return whether the log's last line has been delivered.
+
+        Fetching only that line is faster than a new stream, which repeats the last second or two.
+        """
         try:
             line = await self._last_line(start_params={})
         except (ApiError, Unreachable):

@@ -24,12 +24,12 @@ class LogPosition:
     """Turns the chunks of overlapping log streams into one log. Call `begin_stream` before each stream."""
 
     def __init__(self, *, keeps_timestamps: bool) -> None:
-        self.gaps = 0  # How often a reopened log stream lacked the line at which to resume, as after a log rotation.
+        self.gaps = 0  # How often a reopened log stream lacked the anchor, as after a log rotation.
         self._keeps_timestamps = keeps_timestamps
         self._anchor_time = b""
         self._received_bytes = 0
-        # A copy of the log's first bytes from the resume point on, used to find that point in a reopened stream. A
-        # timestamp alone cannot identify the point, because several lines may share it.
+        # The first bytes from the anchor on, by which it is found in a reopened stream. Its timestamp is not enough,
+        # because several lines may share it.
         self._sample = b""
         self.begin_stream()
 
@@ -37,7 +37,8 @@ class LogPosition:
         """Expect the start of a stream that was requested with `since_time`."""
         self._is_searching = bool(self._anchor_time)
         self._skip_bytes = self._received_bytes
-        # The buffer starts with the last byte already processed. If that is a newline, the next byte starts a log line.
+        # The last byte that was processed, and then the bytes that are held back until the next chunk. That first byte
+        # is kept because `_LINE_START` needs the newline before a timestamp. A stream starts as if after a newline.
         self._held = b"\n"
 
     @property
@@ -72,11 +73,12 @@ class LogPosition:
         skipped = min(self._skip_bytes, len(text) - 1)
         self._skip_bytes -= skipped
         text = self._hold_back_undecided(text[skipped:])
-        parts = _LINE_START.split(text)  # The contents of lines alternate with timestamps.
+        # One `split` finds the timestamps and removes them: [content, timestamp, content, timestamp, ..., content].
+        parts = _LINE_START.split(text)
         contents = parts[::2]
         timestamps = parts[1::2]
         self._record(text, newest_time=max(timestamps, default=b""))
-        output = text if self._keeps_timestamps else b"\n".join(contents)
+        output = text if self._keeps_timestamps else b"\n".join(contents)  # `split` has removed the newlines too.
         return output[1:]
 
     def _record(self, text: bytes, newest_time: bytes) -> None:
@@ -93,8 +95,8 @@ class LogPosition:
 
     def _from_anchor(self, text: bytes) -> bytes:
         """Return a newline and the text from the anchor on, or b"" if the anchor has not arrived yet."""
-        # In a reopened log stream, the line at which to resume is not always preceded by a newline. The node stores a
-        # long line in several parts, and `sinceTime` may have filtered out the preceding line's last part.
+        # In a reopened log stream, the anchor is not always preceded by a newline. The node stores a long line in
+        # several parts, and `sinceTime` may have filtered out the preceding line's last part.
         start = text.find(self._sample)
         if start < 0:
             newer = self._first_line_after_anchor(text)
@@ -116,8 +118,8 @@ class LogPosition:
 
     def _hold_back_undecided(self, text: bytes) -> bytes:
         """Return the text without a last line that may be the start of a timestamp or an error of the kubelet."""
-        newline = text.rfind(b"\n", -_MAX_ERROR_BYTES)
+        newline = text.rfind(b"\n", -_MAX_ERROR_BYTES)  # A longer last line can be neither, so search only the end.
         is_last_line_undecided = newline >= 0 and not _LINE_START.match(text, newline)
         end = newline + 1 if is_last_line_undecided else len(text)
-        self._held = text[end - 1 :]
+        self._held = text[end - 1 :]  # This includes the last byte that is returned.
         return text[:end]
