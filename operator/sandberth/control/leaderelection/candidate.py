@@ -64,9 +64,9 @@ class Read:
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """The step that acquires or renews the Lease. `over` is the version to replace, or None to create the Lease."""
+    """The step that acquires or renews the Lease. `replaces` is the stored Lease, or None to create one."""
 
-    over: Record | None
+    replaces: Record | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,13 +109,9 @@ class LeaseCandidate:
 
     def record_read(self, record: Record | None, now_s: float) -> None:
         """Record the response to a read; None if there is no Lease."""
-        if not self._was_read or record != self._record:
-            # If the Lease was deleted, its last holder may still act as the leader, so wait for a full Lease duration.
-            last_known = record or self._record
-            if last_known is not None and last_known.holder != "":
-                self._expiry_s = now_s + last_known.duration_seconds
-            else:
-                self._expiry_s = now_s
+        has_changed = not self._was_read or record != self._record
+        if has_changed:
+            self._expiry_s = now_s + self._seconds_until_expiry(record)
         self._was_read = True
         self._is_current = True
         self._record = record
@@ -144,6 +140,14 @@ class LeaseCandidate:
         if self._record is not None and self._record.holder != self.identity:
             return Leave(f"the Lease is held by {self._record.holder or 'nobody'}")
         return Write(self._record)
+
+    def _seconds_until_expiry(self, record: Record | None) -> float:
+        """Return how long to wait before taking a Lease that has just changed to `record`."""
+        # If the Lease was deleted, its last holder may still act as the leader, so wait for a full Lease duration.
+        last_known = self._record if record is None else record
+        if last_known is None or last_known.holder == "":
+            return 0.0
+        return last_known.duration_seconds
 
     def _is_free(self, now_s: float) -> bool:
         """Return whether the Lease is released, expired by our clock, or ours after an unanswered write."""

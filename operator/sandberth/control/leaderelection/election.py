@@ -87,8 +87,8 @@ class Election:
                         await self._sleep(seconds)
                     case Read():
                         await self._read()
-                    case Write(over):
-                        await self._write(over)
+                    case Write(replaces):
+                        await self._write(create=replaces is None)
                     case Leave(reason):
                         self._leave(reason)
                         return
@@ -100,7 +100,7 @@ class Election:
         if self._task is not None:
             self._task.cancel()  # A Lease renewal in flight would race with the release.
         if not self._sent_renew_time:
-            return
+            return  # This process has never tried to write the Lease, so it cannot hold it.
         try:
             await self._clear_holder()
         except SandberthError as error:
@@ -135,18 +135,22 @@ class Election:
         self.problem = None
         record = _record_of(body, self.candidate.timing) if body else None
         self.candidate.record_read(record, self._now_s())
-        if self.holder == self.candidate.identity and body["spec"].get("renewTime") == self._sent_renew_time:
-            # The Lease shows that this replica's last write succeeded, although the response was lost.
-            self._record_write()
+        if self._shows_our_last_write():
+            self._record_write()  # The write succeeded, although its response was lost.
         if self.holder != self._logged_holder and not self.candidate.leads:
             self._logged_holder = self.holder
             LOG.info("Standing by: the Lease is held by %s.", self.holder or "nobody")
 
-    async def _write(self, over: Record | None) -> None:
+    def _shows_our_last_write(self) -> bool:
+        if self.holder != self.candidate.identity:
+            return False
+        return bool(self._body["spec"].get("renewTime") == self._sent_renew_time)
+
+    async def _write(self, *, create: bool) -> None:
         spec = self._spec(self.candidate.identity, ceil(self.candidate.timing.duration_seconds))
         self._sent_at_s = self._now_s()
         self._sent_renew_time = spec["renewTime"]
-        await self._send(spec, create=over is None)
+        await self._send(spec, create=create)
         self._record_write()
 
     def _record_write(self) -> None:
