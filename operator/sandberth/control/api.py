@@ -32,6 +32,8 @@ _BLOCK_OWNER_DELETION_RETRY_SECONDS = 60.0
 
 
 class PodEvents(NamedTuple):
+    """A summary of one Pod's Events: the message of the last one listed, and how often they occurred in all."""
+
     message: str
     times: int = 1
 
@@ -79,24 +81,24 @@ class Api:
             response = await self._post_pod(pod, {}, warnings)
             return whole_object(response, "POST", pod_path(pod["metadata"]["namespace"]))
 
-        created = await self._write("create", "pods", self._send_owned(body, create))
+        created = await self._count_errors("create", "pods", self._send_with_owner_fallback(body, create))
         return created, tuple(warnings)
 
     async def dry_run_pod(self, body: dict[str, Any]) -> dict[str, Any]:
         """Create a Pod as a dry run, and return it as it would be stored, but without a resource version."""
-        return await self._send_owned(body, lambda pod: self._post_pod(pod, {"dryRun": "All"}))
+        return await self._send_with_owner_fallback(body, lambda pod: self._post_pod(pod, {"dryRun": "All"}))
 
     async def bind_pod(self, binding: dict[str, Any]) -> None:
         namespace = binding["metadata"]["namespace"]
         name = binding["metadata"]["name"]
         request = self.client.post(pod_path(namespace, name, "binding"), binding)
-        await self._write("create", "pods/binding", _send_and_adjust(request, self.creates, namespace))
+        await self._count_errors("create", "pods/binding", _send_and_adjust(request, self.creates, namespace))
 
     async def patch_pod_status(self, pod: PodFacts, patch: dict[str, Any]) -> dict[str, Any]:
         """Send a strategic merge patch, which leaves the conditions of others alone."""
         path = pod_path(pod.namespace, pod.name, "status")
         request = self.client.patch(path, patch, content_type=STRATEGIC_MERGE_PATCH)
-        response = await self._write("patch", "pods/status", request)
+        response = await self._count_errors("patch", "pods/status", request)
         return whole_object(response, "PATCH", path)
 
     async def is_allowed(self, verb: str, subresource: str) -> bool:
@@ -126,8 +128,8 @@ class Api:
     async def patch_pod(self, pod: PodFacts, patch: dict[str, Any]) -> dict[str, Any]:
         """Send a merge patch for a Pod. A UID and a version in it are preconditions."""
         path = pod_path(pod.namespace, pod.name)
-        request = self._send_owned(patch, partial(self._patch, path))
-        return await self._write("patch", "pods", request)
+        request = self._send_with_owner_fallback(patch, partial(self._patch, path))
+        return await self._count_errors("patch", "pods", request)
 
     async def patch_pool_status(self, pool: ApiObject, status: dict[str, Any]) -> dict[str, Any]:
         """Patch a SandboxPool's status. Fails with a conflict unless this version is current."""
@@ -140,7 +142,7 @@ class Api:
         name = body["metadata"]["name"]
         if await self.get(configmap_path(namespace, name)) is None:
             request = self._post(configmap_path(namespace), body)
-            await self._write("create", "configmaps", request)
+            await self._count_errors("create", "configmaps", request)
 
     async def patch_configmap(
         self,
@@ -156,7 +158,7 @@ class Api:
         if data:
             patch["data"] = data
         path = configmap_path(metadata["namespace"], metadata["name"])
-        return await self._write("patch", "configmaps", self._patch(path, patch))
+        return await self._count_errors("patch", "configmaps", self._patch(path, patch))
 
     async def delete_sandbox(self, namespace: str, name: str, uid: str, resource_version: int) -> bool:
         """Delete the Sandbox with this UID and version. Return False if it is gone or has changed."""
@@ -170,11 +172,11 @@ class Api:
         """
         body = {"apiVersion": API_VERSION, "kind": SANDBOX_KIND, "metadata": metadata, "status": status}
         path = sandbox_path(metadata["namespace"], metadata["name"], "status")
-        return await self._write("update", "sandboxes/status", self._put(path, body))
+        return await self._count_errors("update", "sandboxes/status", self._put(path, body))
 
     async def create_capacity(self, body: dict[str, Any]) -> dict[str, Any]:
         request = self._post(capacity_path(), body)
-        return await self._write("create", "nodecapacities", request)
+        return await self._count_errors("create", "nodecapacities", request)
 
     async def delete_capacity(self, name: str, uid: str) -> bool:
         """Delete the NodeCapacity with this UID. Return False if it is gone or replaced."""
@@ -192,7 +194,7 @@ class Api:
         if is_new:
             try:
                 create = self._post(network_policy_path(namespace), body)
-                return await self._write("create", NETWORK_POLICIES, create)
+                return await self._count_errors("create", NETWORK_POLICIES, create)
             except ApiError as error:
                 if not error.already_exists:
                     raise
@@ -200,7 +202,7 @@ class Api:
         path = network_policy_path(namespace, name)
         patch = [{"op": "add", "path": "/spec", "value": body["spec"]}]
         request = self.client.patch(path, patch, content_type=JSON_PATCH)
-        response = await self._write("patch", NETWORK_POLICIES, request)
+        response = await self._count_errors("patch", NETWORK_POLICIES, request)
         return whole_object(response, "PATCH", path)
 
     async def delete_network_policy(self, namespace: str, name: str, uid: str) -> bool:
@@ -209,33 +211,35 @@ class Api:
 
     async def create_event(self, namespace: str, body: dict[str, Any]) -> None:
         path = path_of("", "v1", "events", namespace=namespace)
-        await self._write("create", "events", self.client.post(path, body))
+        await self._count_errors("create", "events", self.client.post(path, body))
 
     async def patch_event(self, namespace: str, name: str, patch: dict[str, Any]) -> dict[str, Any]:
         """Patch an Event's count, message or time, and return the result."""
         path = path_of("", "v1", "events", namespace=namespace, name=name)
-        return await self._write("patch", "events", self.client.patch(path, patch))
+        return await self._count_errors("patch", "events", self.client.patch(path, patch))
 
-    async def _send_owned(self, pod: dict[str, Any], send: Callable[[dict[str, Any]], Awaitable[R]]) -> R:
-        """Send a Pod or a patch. Leave out blockOwnerDeletion if the cluster demands a permission that is missing."""
+    async def _send_with_owner_fallback(
+        self, body: dict[str, Any], send: Callable[[dict[str, Any]], Awaitable[R]]
+    ) -> R:
+        """Send a Pod or a patch for one.
+
+        Some clusters demand a permission for blockOwnerDeletion. If the operator lacks it, the request is repeated with
+        that field turned off, and for a while the next ones are sent that way from the start.
+        """
         if time.monotonic() >= self._omit_block_owner_deletion_until_s:
             try:
-                return await send(pod)
+                return await send(body)
             except ApiError as error:
                 if "cannot set blockOwnerDeletion" not in error.message:
                     raise
                 self._omit_block_owner_deletion_until_s = time.monotonic() + _BLOCK_OWNER_DELETION_RETRY_SECONDS
-        metadata = pod["metadata"]
-        owners = [{**owner, "blockOwnerDeletion": False} for owner in metadata.get("ownerReferences", ())]
-        if owners:
-            metadata = {**metadata, "ownerReferences": owners}
-        return await send({**pod, "metadata": metadata})
+        return await send(_without_block_owner_deletion(body))
 
     async def _patch_version(
         self, resource: str, path: str, patch: dict[str, Any], resource_version: int
     ) -> dict[str, Any]:
         body = {"metadata": {"resourceVersion": str(resource_version)}, **patch}
-        return await self._write("patch", resource, self._patch(path, body))
+        return await self._count_errors("patch", resource, self._patch(path, body))
 
     async def _post_pod(self, pod: dict[str, Any], params: Params, warnings: list[str] | None = None) -> Any:
         namespace = pod["metadata"]["namespace"]
@@ -260,20 +264,29 @@ class Api:
         grace_seconds = 0 if at_once else None
         request = self.client.delete(path, uid=uid, resource_version=resource_version, grace_seconds=grace_seconds)
         try:
-            await self._write("delete", resource, request)
+            await self._count_errors("delete", resource, request)
         except ApiError as error:
             if error.is_absence or error.conflict:
                 return False
             raise
         return True
 
-    async def _write(self, verb: str, resource: str, request: Awaitable[R]) -> R:
+    async def _count_errors(self, verb: str, resource: str, request: Awaitable[R]) -> R:
+        """Await a request. If it fails, count the error and raise it."""
         try:
             return await request
         except SandberthError as error:
             reason = error.kind if isinstance(error, ApiError) else "Unreachable"
             self._metrics.api_errors.labels(verb, resource, reason).inc()
             raise
+
+
+def _without_block_owner_deletion(body: dict[str, Any]) -> dict[str, Any]:
+    metadata = body["metadata"]
+    owners = [{**owner, "blockOwnerDeletion": False} for owner in metadata.get("ownerReferences", ())]
+    if owners:
+        metadata = {**metadata, "ownerReferences": owners}
+    return {**body, "metadata": metadata}
 
 
 async def _send_and_adjust(request: Awaitable[R], limiter: Limiter, namespace: str) -> R:

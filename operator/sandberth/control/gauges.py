@@ -30,7 +30,7 @@ class Gauges(Collector):
     """Collects the metrics of the operator's state, except the per-node ones."""
 
     state: State
-    reconciler: SandboxController
+    sandboxes: SandboxController
     capacities: Capacities
     leadership: Leadership
     flags: FlagSource
@@ -43,7 +43,7 @@ class Gauges(Collector):
 
     def collect(self) -> Iterator[Metric]:
         yield _gauge("sandberth_leader", "1 while this process may write, 0 on standby.", self.leadership.holds)
-        yield from self._sandboxes()
+        yield from self._phases_and_waits()
         yield self._pools()
         yield from self._queues()
         yield from self._limiters()
@@ -51,7 +51,7 @@ class Gauges(Collector):
         yield from self._imbalance()
         yield from self._problems()
 
-    def _sandboxes(self) -> Iterator[Metric]:
+    def _phases_and_waits(self) -> Iterator[Metric]:
         phases = [NEW, *(phase.value for phase in Phase)]
         by_phase = [(phase, self.phase_counts.phases[phase]) for phase in phases]
         yield _labeled_gauge("sandberth_sandboxes", "Sandboxes, by phase.", "phase", by_phase)
@@ -86,7 +86,7 @@ class Gauges(Collector):
         return _labeled_gauge("sandberth_pool_pods", "Pods of all pools, by state.", "state", counts)
 
     def _queues(self) -> Iterator[Metric]:
-        waits = self.reconciler.queue.waits()
+        waits = self.sandboxes.queue.waits()
         # All lanes of the NodeCapacity queue are reported as one.
         capacity_waits = self.capacities.queue.waits().values()
         capacity_count = sum(count for count, _ in capacity_waits)
@@ -125,14 +125,14 @@ class Gauges(Collector):
         now_s = state.now_s()
         accounts = list(state.ledger.accounts())
         eligible = [node.account for node in state.fleet.nodes.values() if node.unschedulable_reason is None]
-        fresh = sum(1 for account in eligible if now_s <= account.last_report.counts_until_s)
+        fallback = sum(1 for account in eligible if now_s > account.last_report.counts_until_s)  # No recent report.
         yield _labeled_gauge(
             "sandberth_nodes",
             "Nodes, by eligibility.",
             "state",
             [
-                ("fresh", fresh),
-                ("second-choice", len(eligible) - fresh),
+                ("fresh", len(eligible) - fallback),
+                ("second-choice", fallback),
                 ("barred", len(state.fleet.nodes) - len(eligible)),
             ],
         )
@@ -161,7 +161,7 @@ class Gauges(Collector):
         )
 
     def _imbalance(self) -> Iterator[Metric]:
-        balance = evenness((), shares_of(self.state.fleet))
+        balance = evenness(counts=(), fractions=shares_of(self.state.fleet))  # No metric compares Sandbox counts.
         yield _gauge(
             "sandberth_imbalance_cv",
             "Coefficient of variation of the allocated CPU share of schedulable nodes.",
@@ -179,7 +179,7 @@ class Gauges(Collector):
             "sandberth_flag_values_wrong",
             "Invalid or unknown keys in the flags' ConfigMap, by kind.",
             "kind",
-            self.flags.wrong.items(),
+            self.flags.problem_counts.items(),
         )
         yield _labeled_counter(
             "sandberth_listener_errors",
@@ -192,7 +192,7 @@ class Gauges(Collector):
             "Work items that were retried after an internal error.",
             "queue",
             [
-                ("sandboxes", self.reconciler.queue.failures),
+                ("sandboxes", self.sandboxes.queue.failures),
                 (_CAPACITY_LANE, self.capacities.queue.failures),
             ],
         )

@@ -96,7 +96,7 @@ class Operator:
         self._handlers.connect()
 
         self.sandboxes = SandboxController(self.state, self._handlers)
-        self.nodes = NodeController(self.state, self._handlers, lambda: self._phase_counts.phases[NEW])
+        self.nodes = NodeController(self.state, self._handlers, backlog=self._count_new_sandboxes)
         self.pools = PoolController(self.state, self._handlers, self.sandboxes.waits)
         self.network = NetworkController(self.state)
         self._controllers: list[Controller] = [self.sandboxes, self.nodes, self.pools, self.network]
@@ -245,6 +245,9 @@ class Operator:
             await asyncio.sleep(pause)
             await self.resync.read_all()  # kopf watches only the resources that are served when it starts.
 
+    def _count_new_sandboxes(self) -> int:
+        return self._phase_counts.phases[NEW]
+
     def _enqueue_everything(self) -> None:
         for controller in self._controllers:
             controller.resync()
@@ -306,8 +309,9 @@ class Operator:
             return self.election.problem
         if self.pods.is_unserved:
             return self.pods.obstacle
+        pod_lists_keep_failing = self.pods.seconds_blind() > MAX_READ_FAILURE_SECONDS
         # An unreachable API server says nothing about this replica, so only failures with a response count.
-        if self.pods.seconds_blind() > MAX_READ_FAILURE_SECONDS and not self.pods.is_unanswered:
+        if pod_lists_keep_failing and not self.pods.is_unanswered:
             return self.pods.obstacle
         return self.resync.unserved or self.resync.access.problem()
 

@@ -62,7 +62,8 @@ def set_up_logging(*, json_logs: bool, debug: bool = False) -> None:
     else:
         handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler], force=True)
-    if debug:  # Not for libraries, which may log whole objects with their variables.
+    if debug:
+        # Libraries keep their level, because their debug logs may show whole objects, with environment variables.
         logging.getLogger("sandberth").setLevel(logging.DEBUG)
     for noisy in ("kopf", "aiohttp"):
         logging.getLogger(noisy).setLevel(logging.WARNING)
@@ -85,7 +86,8 @@ def run_process(settings: Settings, *, json_logs: bool = False, debug: bool = Fa
 async def _run(settings: Settings) -> int:
     access = cluster_access(settings.kubeconfig)
     stopped = asyncio.Event()
-    leadership = Leadership(elected=settings.lease_duration_seconds > 0)
+    uses_election = settings.lease_duration_seconds > 0
+    leadership = Leadership(elected=uses_election)
     lease_timeout_seconds = Timing(settings.lease_duration_seconds).call_seconds
     metrics = Metrics()
     async with (

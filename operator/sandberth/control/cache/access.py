@@ -8,10 +8,9 @@ import msgspec
 from sandberth.kube.api.errors import ApiError, Unreachable
 
 # Reads may fail with 401 or 403 for this long, as they do while an RBAC role is replaced or a token is renewed.
-_GRACE_SECONDS = 15.0
-MAX_READ_FAILURE_SECONDS = (
-    30.0  # Tolerate failing reads this long, because a starting API server returns all kinds of errors.
-)
+_MAX_REJECTION_SECONDS = 15.0
+# Reads may fail in other ways for this long, because a starting API server returns all kinds of errors.
+MAX_READ_FAILURE_SECONDS = 30.0
 
 
 class _Rejections(NamedTuple):
@@ -55,7 +54,7 @@ class Access:
     def problem(self) -> str | None:
         """Describe a read that has long been rejected or failing, or return None."""
         for what, rejections in self._rejected.items():
-            if self._now_s() - rejections.first_s >= _GRACE_SECONDS:
+            if self._now_s() - rejections.first_s >= _MAX_REJECTION_SECONDS:
                 return f"reading {what} is rejected: {rejections.last_message}"
         for what, failures in self._failing.items():
             if failures.last_s - failures.first_s > MAX_READ_FAILURE_SECONDS:
@@ -64,11 +63,11 @@ class Access:
 
     def _update_failures(self, what: str, error: Exception) -> None:
         first_s = self._now_s()
-        if (earlier := self._failing.pop(what, None)) is not None:
+        earlier = self._failing.pop(what, None)
+        if _is_unanswered(error):
+            return  # An unreachable API server says nothing about this replica, so the earlier failures stay forgotten.
+        if earlier is not None:
             first_s = earlier.first_s
-        is_malformed = isinstance(error.__cause__, msgspec.MsgspecError)
-        if isinstance(error, Unreachable) and not is_malformed:
-            return  # An unreachable API server says nothing about this replica, so the count starts again.
         self._failing[what] = _Failures(first_s, self._now_s(), str(error))
 
     def _update_rejections(self, what: str, error: ApiError) -> None:
@@ -79,3 +78,9 @@ class Access:
         if (earlier := self._rejected.get(what)) is not None:
             first_s = earlier.first_s
         self._rejected[what] = _Rejections(first_s, str(error))
+
+
+def _is_unanswered(error: Exception) -> bool:
+    # `Unreachable` is also raised for a response that cannot be decoded.
+    is_malformed = isinstance(error.__cause__, msgspec.MsgspecError)
+    return isinstance(error, Unreachable) and not is_malformed

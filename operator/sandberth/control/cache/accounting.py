@@ -54,6 +54,7 @@ def image_use_of(pod: PodFacts | None) -> ImageUse | None:
     """Return what a Pod shows about the images on its node, or None if it shows nothing."""
     if pod is None or not pod.bound:
         return None
+    # With several images, the container that ran may have been an init container, before the others were pulled.
     ran_its_only_image = pod.ran and len(pod.images) == 1
     if pod.phase in {"Running", "Succeeded"} or ran_its_only_image:
         presence = Presence.PRESENT

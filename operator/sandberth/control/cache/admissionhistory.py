@@ -13,7 +13,7 @@ from typing import Any
 
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import cpu_millicores
-from sandberth.kube.podbuilding.admitted import changes_placement
+from sandberth.kube.podbuilding import admitted
 from sandberth.kube.resources.pods import PodFacts
 
 _MAX_NAMESPACES = 10_000
@@ -31,10 +31,11 @@ _GATED_REJECTION = "cannot be set until all schedulingGates have been cleared"
 
 @dataclass(slots=True)
 class _NamespaceHistory:
-    unchanged_pods_needed: int = 0  # Before the direct create is trusted again.
+    # How many more Pods admission must leave unchanged before Pods are again created directly on a node.
+    unchanged_pods_needed: int = 0
     last_response_s: float = -inf
-    first_response: asyncio.Event | None = None
-    dry_run_s: dict[Requirements, float] = field(default_factory=dict)
+    first_response: asyncio.Event | None = None  # Exists only while the first create after a pause is in flight.
+    dry_run_times_s: dict[Requirements, float] = field(default_factory=dict)
     min_cpu_millicores: int = 0
     max_cpu_ratio: float = inf  # Of a CPU limit to its request.
     limit_range_learned_s: float = -inf
@@ -54,7 +55,7 @@ class AdmissionHistory:
         self, requirements: Requirements, sent: Mapping[str, Any], stored: Mapping[str, Any], pod: PodFacts
     ) -> None:
         history = self._history_of(pod.namespace)
-        if changes_placement(requirements, sent["spec"], stored["spec"], pod):
+        if admitted.changes_placement(requirements, sent["spec"], stored["spec"], pod):
             history.unchanged_pods_needed = _UNCHANGED_PODS_TO_FORGET
         elif history.unchanged_pods_needed > 0:
             history.unchanged_pods_needed -= 1
@@ -76,19 +77,23 @@ class AdmissionHistory:
         history.limit_range_learned_s = self._now_s()
 
     def forbid_wide_affinity(self, namespace: str) -> None:
+        """Remember for a while that a quota rejects Pods whose anti-affinity selects Pods in all namespaces."""
         self._history_of(namespace).narrow_affinity_until_s = self._now_s() + _NARROW_AFFINITY_SECONDS
 
     def allows_wide_affinity(self, namespace: str) -> bool:
         return self._now_s() >= self._history_of(namespace).narrow_affinity_until_s
 
     def within_limit_range(self, requirements: Requirements) -> Requirements:
-        """Return requirements whose CPU is divided no further than the namespace's LimitRange allows."""
+        """Return the requirements, with a minimum CPU request that satisfies the namespace's LimitRange.
+
+        On an overcommitted node a Pod requests only a part of its Sandbox's CPU, which the LimitRange may reject.
+        """
         history = self._history_of(requirements.namespace)
         self._expire_limit_range(history)
         cpu = requirements.nominal.cpu_millicores
-        min_by_ratio = ceil(cpu / history.max_cpu_ratio)
-        min_allowed = max(history.min_cpu_millicores, min_by_ratio)
-        min_request = min(cpu, min_allowed)
+        min_by_ratio = ceil(cpu / history.max_cpu_ratio)  # 0 if no ratio is known.
+        min_request = max(history.min_cpu_millicores, min_by_ratio)
+        min_request = min(cpu, min_request)  # A Pod never requests more than its Sandbox's size.
         if min_request and requirements.divides_cpu:
             return replace(requirements, min_cpu_millicores=min_request)
         return requirements
@@ -97,17 +102,20 @@ class AdmissionHistory:
         """Return True once a minute for the Sandboxes of a namespace that have these requirements."""
         history = self._history_of(requirements.namespace)
         now_s = self._now_s()
-        history.dry_run_s = {
-            key: at_s for key, at_s in history.dry_run_s.items() if now_s - at_s < _DRY_RUN_INTERVAL_SECONDS
+        history.dry_run_times_s = {
+            key: at_s for key, at_s in history.dry_run_times_s.items() if now_s - at_s < _DRY_RUN_INTERVAL_SECONDS
         }
-        if requirements in history.dry_run_s or len(history.dry_run_s) >= _MAX_DRY_RUNS_PER_INTERVAL:
+        if requirements in history.dry_run_times_s or len(history.dry_run_times_s) >= _MAX_DRY_RUNS_PER_INTERVAL:
             return False
-        history.dry_run_s[requirements] = now_s
+        history.dry_run_times_s[requirements] = now_s
         return True
 
     @contextmanager
     def creating(self, namespace: str) -> Iterator[None]:
-        """Wrap each create. The first after a pause is sent alone, or a whole burst could go to the wrong nodes."""
+        """Wrap each create. During the first one after a pause, `wait_for_first_response` holds back the others.
+
+        Its response shows whether admission changes Pods, before a whole burst goes to the wrong nodes.
+        """
         history = self._history_of(namespace)
         if history.first_response is None and self._now_s() - history.last_response_s >= _IDLE_SECONDS:
             history.first_response = asyncio.Event()

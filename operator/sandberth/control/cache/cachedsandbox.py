@@ -32,9 +32,8 @@ class CachedSandbox:
     content: bytes
     problem: str = ""  # Why the Sandbox's spec or status could not be cached as JSON, or "" if both were cached.
     phase: str = NEW
-    waiting_reason: str = (
-        ""  # Why a Pending Sandbox waits: the reason of its Placed condition, or "" if it is suspended.
-    )
+    # Why a Pending Sandbox waits: the reason of its Placed condition, or "" if it is suspended.
+    waiting_reason: str = ""
     # False if the Sandbox's status could not be encoded as JSON. The cached `content` then has an empty status.
     has_whole_status: bool = True
     claimed_pod_uid: str = ""  # The UID of the warm Pod that a Running Sandbox names in its status.
@@ -50,7 +49,7 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
     spec = body.get("spec") or {}
     status = body.get("status") or {}
     kept = {"metadata": metadata, "spec": spec, "status": status}
-    uncacheable = [part for part in ("spec", "status") if not _is_cacheable([kept[part]])]
+    uncacheable = [part for part in ("spec", "status") if not _are_cacheable([kept[part]])]
     problem = ""
     if uncacheable:
         parts = " and ".join(uncacheable)
@@ -114,18 +113,18 @@ def running_seconds(cached: CachedSandbox, wall_s: float) -> float | None:
     return max(0.0, wall_s - started_at.timestamp())
 
 
-def _is_cacheable(values: Iterable[object], depth: int = 0) -> bool:
-    """Return whether JSON values have only valid Unicode and 64-bit integers, and are not nested too deeply."""
+def _are_cacheable(values: Iterable[object], depth: int = 0) -> bool:
+    """Return whether JSON values have only valid Unicode and 64-bit integers, and are not nested too deeply.
+
+    It takes many values at once, so that only a dict or a list costs a recursive call.
+    """
     for value in values:
         if isinstance(value, str):
             if not value.isascii() and _SURROGATE.search(value):
                 return False
-        elif isinstance(value, dict):
-            keys_and_values = (*value.keys(), *value.values())
-            if depth >= _MAX_DEPTH or not _is_cacheable(keys_and_values, depth + 1):
-                return False
-        elif isinstance(value, list):
-            if depth >= _MAX_DEPTH or not _is_cacheable(value, depth + 1):
+        elif isinstance(value, (dict, list)):
+            children = [*value.keys(), *value.values()] if isinstance(value, dict) else value
+            if depth >= _MAX_DEPTH or not _are_cacheable(children, depth + 1):
                 return False
         elif isinstance(value, int) and not -(2**63) <= value < 2**64:
             return False

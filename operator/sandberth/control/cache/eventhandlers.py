@@ -22,6 +22,8 @@ from sandberth.kube.resources.poddecoding import decode_pod
 from sandberth.kube.resources.pods import PLATFORM_MISMATCH, PodFacts
 
 LOG = logging.getLogger(__name__)
+# By this age, a report has shown a Pod running, and its usage has had time to settle since.
+_LONG_IN_USE_SECONDS = SETTLED_AFTER_SECONDS + DEFAULT_INTERVAL_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,11 +238,12 @@ class EventHandlers:
 
     def apply_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         """Apply a Pod change to the ledger and to the indexes of Pods and images."""
-        pod = new or old
+        pod = new or old  # The last known version, even after a deletion.
         if pod is None:
             return
         ledger = self._state.ledger
-        if lost_its_owner(old, pod):
+        if old is not None and lost_its_owner(old, pod):
+            # Only its allocation as a Sandbox's Pod ends here. `_apply_allocation` then counts it as what it is now.
             self._unlink_from_owner(old)
             ledger.pod_ended(old.uid, old.attempt_id, old.node_name)
         elif _left_its_pool(old, pod) and pod.node_name:
@@ -262,7 +265,8 @@ class EventHandlers:
         if new is None or new.terminal:
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
         elif pod.node_name:
-            is_old = old is None and self._has_long_been_in_use(pod)
+            is_first_seen = old is None
+            is_old = is_first_seen and self._has_long_been_in_use(pod)
             ledger.pod_observed(allocation_of(pod, is_old=is_old))
         elif old is not None and old.owner_uid is None:
             # This unbound Pod does not belong to a Sandbox and may have lost its `nominatedNodeName`, so release the
@@ -274,7 +278,7 @@ class EventHandlers:
         if since is None:
             return False
         age_seconds = self._state.wall_s() - since.timestamp()
-        return age_seconds > SETTLED_AFTER_SECONDS + DEFAULT_INTERVAL_SECONDS
+        return age_seconds > _LONG_IN_USE_SECONDS
 
     def _apply_nomination(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if (nomination := nomination_of(new)) is not None:
@@ -285,8 +289,8 @@ class EventHandlers:
     def _apply_evidence(self, old: PodFacts | None, new: PodFacts | None, pod: PodFacts) -> None:
         """Record what a Pod shows about its node: which images it has, and whether it can start Pods."""
         node = self._state.fleet.by_name(pod.node_name)
-        is_on_replaced_node = node is not None and pod.node_uid not in {"", node.facts.uid}
-        if old is None and is_on_replaced_node:
+        # `_forget_node` strands the Pods that are cached. A Pod may also be first seen after its Node was replaced.
+        if old is None and node is not None and _was_placed_on_earlier_node(pod, node):
             self._stranded.add(pod.uid)
         if pod.uid in self._stranded:
             if new is None:
@@ -300,20 +304,23 @@ class EventHandlers:
     def _count_start_or_failure(self, old: PodFacts, new: PodFacts, node: FleetNode) -> None:
         if old.main_ran or new.deleting:
             return
-        if not new.start_hash:
-            return  # A Pod on the host's network proves little, because it starts without the network plugin.
+        uses_host_network = new.start_hash == 0
+        if uses_host_network:
+            return  # Such a Pod proves little, because it starts without the network plugin.
+        if new.start_failure:
+            if not old.start_failure:
+                self._count_failure(new, node)
+        elif new.main_ran:
+            self._state.fleet.starts.count_start(node.health, start_of(new), self._state.now_s())
+
+    def _count_failure(self, pod: PodFacts, node: FleetNode) -> None:
+        if pod.lacks_network:
+            return  # nodes/stuckpods.py counts the Pods that get no IP address.
+        if PLATFORM_MISMATCH.search(pod.start_failure):
+            return  # The image was built for another platform, which is not the node's fault.
         starts = self._state.fleet.starts
-        if not new.start_failure:
-            if new.main_ran:
-                starts.count_start(node.health, start_of(new), self._state.now_s())
-            return
-        if old.start_failure:
-            return
-        # nodes/stuckpods.py counts missing addresses, and no node is to blame for its architecture.
-        if new.lacks_network or PLATFORM_MISMATCH.search(new.start_failure):
-            return
         now_s = self._state.now_s()
-        starts.count_failure(node.health, start_of(new), new.start_failure, now_s, blames_node=new.lacks_disk)
+        starts.count_failure(node.health, start_of(pod), pod.start_failure, now_s, blames_node=pod.lacks_disk)
 
     def _apply_images(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if old is not None and old.terminal:
@@ -330,6 +337,7 @@ class EventHandlers:
         if before is not None:
             images.remove_pod(before, now_s)
         if after is not None and has_ended:
+            # An ended Pod is added and removed at once, because the removal remembers the images that it has run.
             images.remove_pod(after, now_s)
 
     def _link_to_owner(self, pod: PodFacts) -> None:
@@ -354,6 +362,12 @@ def lost_its_owner(old: PodFacts | None, pod: PodFacts) -> TypeGuard[PodFacts]:
 def _left_its_pool(old: PodFacts | None, pod: PodFacts) -> bool:
     """Return whether a Sandbox has claimed a warm Pod, or the Pod's owner reference was removed."""
     return old is not None and old.warm is not None and pod.warm is None
+
+
+def _was_placed_on_earlier_node(pod: PodFacts, node: FleetNode) -> bool:
+    """Return whether the operator placed a Pod on another Node of the same name."""
+    is_placed_by_operator = pod.node_uid != ""
+    return is_placed_by_operator and pod.node_uid != node.facts.uid
 
 
 def _disown_if_in_other_namespace(pod: PodFacts, owner: CachedSandbox) -> PodFacts:

@@ -48,12 +48,12 @@ class FlagSource:
         self.version = 0  # The resourceVersion of the ConfigMap that was applied last.
         self._reported: frozenset[tuple[str, str]] = frozenset()
         # How many keys of the flags ConfigMap have an invalid value, and how many are unknown.
-        self.wrong = {names.INVALID_FLAG: 0, _UNKNOWN_FLAG: 0}
+        self.problem_counts = {names.INVALID_FLAG: 0, _UNKNOWN_FLAG: 0}
         self.is_read = False
         self.configmap: Mapping[str, Any] | None = None  # The ConfigMap whose flags are currently in use.
         self.installed_lines = ""  # The flag values chosen at installation, kept in case the ConfigMap loses them.
         # Wakes the task that publishes the flags in force, after each read of the flags ConfigMap.
-        self.observed = asyncio.Event()
+        self.needs_publishing = asyncio.Event()
         self._update_metric(state.flags)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
@@ -66,16 +66,17 @@ class FlagSource:
 
     async def read(self) -> None:
         """Read and apply the ConfigMap. Raises ApiError or Unreachable."""
-        version = self.version
+        version_before = self.version
         api = self._state.api
         namespace = self._state.settings.namespace
         body = await api.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
         if not self.installed_lines:
             self.installed_lines = await read_installed_flags(api.client, namespace, body)
         # If the watch delivered the ConfigMap during this read, a "not found" response is outdated and is ignored.
-        if body is not None or self.version == version:
+        is_outdated = body is None and self.version != version_before
+        if not is_outdated:
             self.observe(body)
-        self.observed.set()
+        self.needs_publishing.set()
 
     def observe(self, body: Mapping[str, Any] | None) -> None:
         """Apply the ConfigMap, or None if it does not exist. Older versions are ignored."""
@@ -92,8 +93,8 @@ class FlagSource:
         reading = read_configmap(body, last_good, installed_lines=self.installed_lines)
         self.configmap = body
         self.is_read = True
-        self.observed.set()
-        self.wrong = {names.INVALID_FLAG: len(reading.problems), _UNKNOWN_FLAG: len(reading.unknown)}
+        self.needs_publishing.set()
+        self.problem_counts = {names.INVALID_FLAG: len(reading.problems), _UNKNOWN_FLAG: len(reading.unknown)}
         self._report_problems(body, reading)
         if reading.flags != self._state.flags:
             LOG.info("Effective flags: %s", reading.flags.by_key())
@@ -134,10 +135,10 @@ class FlagSource:
         # and not one each.
         case = f"{self.version} {message}"
         state.events.record(
-            state.metrics, state.now_s(), self._about(body), reason, message, case=case, burst=_EVENT_BURST
+            state.metrics, state.now_s(), self._involved_object(body), reason, message, case=case, burst=_EVENT_BURST
         )
 
-    def _about(self, body: Mapping[str, Any] | None) -> InvolvedObject:
+    def _involved_object(self, body: Mapping[str, Any] | None) -> InvolvedObject:
         uid = "" if body is None else body["metadata"]["uid"]
         return InvolvedObject("v1", "ConfigMap", self._state.settings.namespace, names.FLAGS_CONFIGMAP, uid)
 
@@ -153,6 +154,7 @@ def _warnings_about_ignored_keys(reading: Reading) -> list[_Warning]:
     for problem in reading.problems:
         message = problem.event_message(in_force[problem.key])
         warnings.append(_Warning(names.INVALID_FLAG, problem.key, message))
+    # A value such as 0.5 or 50% gets a second warning, which says what to write instead.
     warnings += [
         _Warning("FlagInPercent", problem.key, problem.claim)
         for problem in reading.problems

@@ -1,6 +1,7 @@
 """Publishes the flags in force, and restores the flags ConfigMap's annotation of the values chosen at installation.
 
-Only the leader publishes. The annotation is restored because commands and operators before 0.2.0 read nothing else.
+Only the leader publishes. The annotation is restored because versions before 0.2.0, of both the operator and the
+commands, look for the installed values only there.
 """
 
 import asyncio
@@ -28,15 +29,15 @@ async def publish_flags(state: State, source: FlagSource) -> None:
     failures = 0
     was_published = True
     while True:
-        await source.observed.wait()
-        source.observed.clear()
+        await source.needs_publishing.wait()
+        source.needs_publishing.clear()
         try:
             is_published = await _publish(state, source)
         except SandberthError as error:
             LOG.info("The flags in force were not published: %s; retrying.", error)
             failures += 1
             await asyncio.sleep(pause_after(error, failures, state.rng))
-            source.observed.set()
+            source.needs_publishing.set()
             continue
         if was_published and not is_published:
             name = names.FLAGS_STATUS_CONFIGMAP

@@ -162,8 +162,9 @@ async def run(
 
 def _expiration_of(login: Login) -> datetime:
     now_s = time.time()
-    expires_s = max(login.renew_at, now_s + _MIN_LOGIN_SECONDS)
-    expires_s = min(expires_s, now_s + _MAX_LOGIN_SECONDS)
+    earliest_s = now_s + _MIN_LOGIN_SECONDS
+    latest_s = now_s + _MAX_LOGIN_SECONDS  # `renew_at` may be infinite, which a datetime cannot hold.
+    expires_s = min(max(login.renew_at, earliest_s), latest_s)
     return datetime.fromtimestamp(expires_s, UTC)
 
 

@@ -22,7 +22,8 @@ class Watches:
     """A middleware that follows kopf's requests. It calls `listed` with a resource's name after each whole list.
 
     kopf needs seconds for a list of thousands of objects, and delivers nothing new meanwhile. So if the cache was just
-    filled, kopf's first list is narrowed to nothing, at the cache's version. Its watch then continues from there.
+    filled, kopf's first list request is rewritten to match no object, and to ask for the cache's resourceVersion. kopf
+    gets an empty list at once, and starts its watch at that version.
     """
 
     def __init__(self, listed: Callable[[str], None], cached_versions: Mapping[str, int]) -> None:
@@ -84,8 +85,9 @@ def session_for(
             request.headers.popall("Authorization", None)
         return await send(request)
 
+    tls = True if login.tls is None else login.tls  # True selects aiohttp's default verification.
     return aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(limit=0, ssl=login.tls or True),
+        connector=aiohttp.TCPConnector(limit=0, ssl=tls),
         headers={**COMMON_HEADERS, "User-Agent": f"sandberth/{__version__} kopf"},
         proxy=access.proxy,
         middlewares=[*middlewares, log_in],

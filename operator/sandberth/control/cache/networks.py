@@ -95,13 +95,13 @@ class Networks:
         """Ask for the policies that a Pod with this network lacks. Return why it must wait, or None if it may start."""
         if network is Network.OPEN:
             return None
-        missing = PlacedReason.NETWORK_POLICY_MISSING
+        reason = PlacedReason.NETWORK_POLICY_MISSING
         if problem := self.read_problem():
             message = f"network {network} needs namespaces and NetworkPolicies, but the operator cannot read them"
-            return NetworkObstacle(missing, f"{message}: {problem}", _RETRY_AFTER_PROBLEM_SECONDS)
+            return NetworkObstacle(reason, f"{message}: {problem}", _RETRY_AFTER_PROBLEM_SECONDS)
         facts = self.namespaces.by_name("", namespace)
         if facts is None or facts.is_terminating:
-            return NetworkObstacle(missing, f"namespace {namespace} is being deleted", _RETRY_AFTER_PROBLEM_SECONDS)
+            return NetworkObstacle(reason, f"namespace {namespace} is being deleted", _RETRY_AFTER_PROBLEM_SECONDS)
         if network is Network.INTERNET and not self.allows_internet(facts):
             command = f"kubectl label namespace {namespace} {names.ALLOW_INTERNET_LABEL}=true --overwrite"
             message = f"network Internet is not enabled here; use Isolated, or ask an administrator to run: {command}"
@@ -109,20 +109,20 @@ class Networks:
         return self._prepare_policies(namespace, network)
 
     def _prepare_policies(self, namespace: str, network: Network) -> NetworkObstacle | None:
-        missing = PlacedReason.NETWORK_POLICY_MISSING
+        reason = PlacedReason.NETWORK_POLICY_MISSING
         required = _REQUIRED_POLICIES[network]
         policies = [self.policies[name].by_name(namespace, name) for name in required]
         if not all(self.is_intact(policy) for policy in policies):
             if namespace in self._write_problems:
-                return NetworkObstacle(missing, self._write_problems[namespace], _RETRY_AFTER_PROBLEM_SECONDS)
+                return NetworkObstacle(reason, self._write_problems[namespace], _RETRY_AFTER_PROBLEM_SECONDS)
             self.request_policies(namespace)
             return NetworkObstacle(
-                missing, "the NetworkPolicies are being written", _RETRY_WHILE_WRITING_SECONDS, is_brief=True
+                reason, "the NetworkPolicies are being written", _RETRY_WHILE_WRITING_SECONDS, is_brief=True
             )
         last_change_s = max(self._changed_s[namespace, name] for name in required)
         seconds_left = last_change_s + SETTLE_SECONDS - self._now_s()
         if seconds_left > 0:
-            return NetworkObstacle(missing, "the NetworkPolicies are new", seconds_left, is_brief=True)
+            return NetworkObstacle(reason, "the NetworkPolicies are new", seconds_left, is_brief=True)
         return None
 
     def record_write(self, namespace: str, problem: str = "") -> None:

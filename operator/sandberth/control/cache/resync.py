@@ -29,7 +29,7 @@ from sandberth.kube.api.retries import pause_seconds
 from sandberth.kube.api.store import Key, Store
 
 LOG = logging.getLogger(__name__)
-_GRACE_SECONDS = 5.0
+_LATE_EVENT_WAIT_SECONDS = 5.0
 _RELIST_SETTLE_SECONDS = 1.0
 _FLAGS_RESOURCE = "configmaps"
 _INTERVAL_WITHOUT_ACCESS_SECONDS = 10.0
@@ -122,19 +122,28 @@ class Resync:
             self._something_relisted.clear()
             relisted = self._relisted
             self._relisted = set()
-            is_periodic = self._state.now_s() >= next_periodic_s
-            if is_periodic or _FLAGS_RESOURCE in relisted:
-                # Reread the flags, because kopf misses a deletion of the ConfigMap while the watch is broken.
-                await self._try_to_read("the flags", self._flags.read)
-            if is_periodic:
-                await self._try_to_read("pods", partial(self._check_access, pod_path()))
-            for stream in self._installed_streams():
-                if is_periodic or stream.name in relisted:
-                    await self._resync(stream, is_periodic=is_periodic)
-            if is_periodic:
+            if self._state.now_s() >= next_periodic_s:
+                await self._resync_everything()
                 next_periodic_s = self._state.now_s() + self._jittered_interval()
+            else:
+                await self._resync_relisted(relisted)
+
+    async def _resync_everything(self) -> None:
+        await self._try_to_read("the flags", self._flags.read)
+        await self._try_to_read("pods", partial(self._check_access, pod_path()))
+        for stream in self._installed_streams():
+            await self._resync(stream, is_periodic=True)
+
+    async def _resync_relisted(self, relisted: set[str]) -> None:
+        if _FLAGS_RESOURCE in relisted:
+            # Reread the flags, because kopf misses a deletion of the ConfigMap while the watch is broken.
+            await self._try_to_read("the flags", self._flags.read)
+        for stream in self._installed_streams():
+            if stream.name in relisted:
+                await self._resync(stream, is_periodic=False)
 
     async def _wait_for_relist(self, until_s: float) -> None:
+        """Return shortly after kopf has relisted a resource, or at `until_s` if that comes first."""
         timeout_seconds = max(0.0, until_s - self._state.now_s())
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_seconds):
@@ -232,7 +241,7 @@ class Resync:
             if error.not_found:
                 raise NotServed(f"{stream.path()} is not served: are the CRDs installed?") from error
             raise
-        list_version = int(page.metadata.resource_version)
+        list_version = int(page.metadata.resource_version)  # A list has at least one page, and all have its version.
         for key in _deleted_keys(stream.store, present, list_version):
             stream.store.end(key)
         self.listed_versions[stream.name] = list_version
@@ -246,12 +255,12 @@ class Resync:
             keys = [raw_key(raw) for raw in page.items or ()]
             present.update(key.uid for key in keys)
             changed += [key for key in keys if not store.has_seen(key)]
-        list_version = int(page.metadata.resource_version)
+        list_version = int(page.metadata.resource_version)  # A list has at least one page, and all have its version.
         deleted = _deleted_keys(store, present, list_version)
         if not changed and not deleted:
             return 0
         # Wait for watch events that are still in flight, so that the resync does not count them as missed.
-        await asyncio.sleep(_GRACE_SECONDS)
+        await asyncio.sleep(_LATE_EVENT_WAIT_SECONDS)
         deleted = [key for key in deleted if key.uid in store]
         for key in deleted:
             store.end(key)

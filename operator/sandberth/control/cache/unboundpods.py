@@ -46,12 +46,10 @@ class UnboundPods:
         return max(0, min(left_of_this_size, left_in_namespace))
 
     async def is_permitted(self) -> bool:
-        """Return whether the operator may mark and bind Pods. Raises ApiError or Unreachable."""
+        """Return whether the operator may bind Pods and mark them unschedulable. Raises ApiError or Unreachable."""
         async with self._checking:
             if self._now_s() - self._checked_s >= _RECHECK_SECONDS:
-                is_permitted = await self._api.is_allowed("create", "binding") and await self._api.is_allowed(
-                    "patch", "status"
-                )
+                is_permitted = await self._ask_api_server()
                 if self._is_permitted and not is_permitted:
                     LOG.warning(
                         "The operator may not create pods/binding and patch pods/status, so it leaves waiting Pods to "
@@ -60,6 +58,11 @@ class UnboundPods:
                 self._is_permitted = is_permitted
                 self._checked_s = self._now_s()
         return self._is_permitted
+
+    async def _ask_api_server(self) -> bool:
+        if not await self._api.is_allowed("create", "binding"):
+            return False
+        return await self._api.is_allowed("patch", "status")
 
     def invalidate_permission(self) -> None:
         """Make the next call of `is_permitted` ask the API server again."""

@@ -21,7 +21,7 @@ from sandberth.kube.resources.sandboxpool import SandboxPool, UnreadablePool
 
 
 class Admitted(NamedTuple):
-    """Records what a dry run has shown about the Pods of a pool's template."""
+    """Admission's verdict on the Pods of a pool's template, from a dry run. `rejection` is "" if they pass."""
 
     checked_s: float
     rejection: str
@@ -73,9 +73,8 @@ class WarmPods:
         # The live Pods that Sandboxes have claimed, by the namespace and name of their pool.
         self.used: dict[tuple[str, str], dict[str, PodFacts]] = {}
         self.discarded: set[str] = set()  # The UIDs of warm Pods that must be deleted.
-        self.anti_affinity_keys: Counter[str] = (
-            Counter()
-        )  # Counts the Pods whose anti-affinity selects by each label key.
+        # Counts the Pods whose anti-affinity selects by each label key.
+        self.anti_affinity_keys: Counter[str] = Counter()
         # For each Sandbox's UID, the node on which warm Pods were deleted so that the Sandbox's next Pod can run there.
         self.cleared: dict[str, ClearedNode] = {}
         self.claims = ClaimBursts()
@@ -130,6 +129,7 @@ class WarmPods:
                 continue
             for pod in pods.values():
                 warm_attempt_id = cached.pool.attempt_id(slot_of(pod))
+                # Without a Pod UID only the warm attempt ends, and the Pod stays counted for its Sandbox.
                 self._ledger.pod_ended(pod_uid="", attempt_id=warm_attempt_id, node_name=pod.node_name)
 
     def _pool_named(self, namespace: str, name: str) -> CachedPool | None:
@@ -149,7 +149,10 @@ class WarmPods:
             _remove(self.pools, old.metadata.namespace, old.name)
 
     def apply_sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
-        """Reserve the warm Pod named in a Sandbox's status. Discard that Pod if the Sandbox ends during the claim."""
+        """Hold the warm Pod that a Sandbox's status names, and discard it once the Sandbox no longer needs the hold.
+
+        Discarding does nothing to a Pod that was handed over, because that Pod is no longer warm.
+        """
         if new is None:
             if old is not None:
                 self.release(old.uid, discard=True)
@@ -159,6 +162,7 @@ class WarmPods:
         if new.claimed_pod_uid:
             self.hold(new.uid, new.claimed_pod_uid)
         elif old is not None and new.phase in {Phase.RUNNING, Phase.SUCCEEDED, Phase.FAILED}:
+            # The Sandbox has started cold or has ended, so a Pod that was chosen but never named is not needed either.
             self.release(old.uid, discard=True)
 
     def apply_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:

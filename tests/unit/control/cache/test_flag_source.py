@@ -119,11 +119,11 @@ async def test_operator_counts_invalid_and_unknown_keys_of_the_flags_configmap_u
     source: FlagSource,
 ) -> None:
     source.observe(a_configmap(5, best_of_k_alpha="much", best_of_k_alfa="1", best_of_k_beta="2", gamma="3"))
-    wrong = dict(source.wrong)
+    wrong = dict(source.problem_counts)
     source.observe(a_configmap(6, best_of_k_alpha="10"))
 
     assert wrong == {"InvalidFlag": 1, "UnknownFlag": 3}
-    assert source.wrong == {"InvalidFlag": 0, "UnknownFlag": 0}
+    assert source.problem_counts == {"InvalidFlag": 0, "UnknownFlag": 0}
 
 
 async def test_dashboard_shows_invalid_values_and_unknown_keys_until_they_are_corrected(

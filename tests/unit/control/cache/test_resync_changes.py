@@ -31,7 +31,7 @@ async def state(server):
 
 @pytest.fixture
 async def resync(state, monkeypatch):
-    monkeypatch.setattr(resync_module, "_GRACE_SECONDS", 0)
+    monkeypatch.setattr(resync_module, "_LATE_EVENT_WAIT_SECONDS", 0)
     return Resync(state, FlagSource(state, lambda: None))
 
 
