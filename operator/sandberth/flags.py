@@ -176,7 +176,7 @@ class Problem:
         return _requirement(self.key, self.value)
 
     @property
-    def claim(self) -> str:
+    def summary(self) -> str:
         """The invalid flag and its error, formatted as `key=value: message`."""
         return f"{self.key}={short(self.value)}: {self.message}"
 

@@ -24,7 +24,7 @@ def a_large_operator() -> Operator:
     """Return an operator whose caches hold a large cluster. The node reports list half of the Sandboxes."""
     access = ClusterAccess("https://127.0.0.1:1", tls=ssl.create_default_context())
     client = Client(access)
-    leadership = Leadership(elected=False)
+    leadership = Leadership(uses_election=False)
     operator = Operator(Settings(), access, client, leadership=leadership, lease_client=client)
     state = operator.state
     listed: dict[str, dict[str, Any]] = {}

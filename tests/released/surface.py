@@ -215,7 +215,7 @@ async def _families():
     """Return the metric families of the operator and the scheduler extender, each with its labels."""
     access = ClusterAccess("http://unused.invalid")
     async with Client(access) as client:
-        operator = Operator(Settings(), access, client, leadership=Leadership(elected=False), lease_client=client)
+        operator = Operator(Settings(), access, client, leadership=Leadership(uses_election=False), lease_client=client)
         collectors = [
             *Metrics().registry._collector_to_names,
             *Extender(Settings(), ScoreSettings(), client)._registry._collector_to_names,

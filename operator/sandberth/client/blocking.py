@@ -231,8 +231,9 @@ class Client:
     def get(self, name: str, *, keep_alive: timedelta | float | None = None) -> "Sandbox":
         """Return a Sandbox as it is now. Raises SandboxNotFound.
 
-        With `keep_alive`, this client renews the Sandbox from now on, as after `create`. That replaces its shutdown
-        time, unless it has no shutdown policy: then the time stays a limit. Raises InvalidSandbox and Forbidden.
+        With `keep_alive`, this client renews the Sandbox from now on, as after `create`. If the Sandbox has a
+        shutdown policy, the renewals replace its shutdown time. Otherwise they never go beyond that time.
+        Raises InvalidSandbox and Forbidden.
         """
         return cast("Sandbox", self._blocking(self._async.get(name, keep_alive=keep_alive)))
 
@@ -394,8 +395,8 @@ class Sandbox:
         `detach` only starts the command, as `docker exec --detach` does. It gets no input, and prints to the
         container's log if its user may.
 
-        A `resumable` command goes on after a broken connection, and the call returns its whole output. That is the
-        default without a timeout, or with one of more than a minute. Any other command is killed then.
+        If the connection breaks, a `resumable` command goes on and the call returns its whole output. Any other command
+        is killed. By default a command is resumable if it has no timeout, or one of more than a minute.
 
         Raises CommandFailed (with `check`), ExecTimeout, OutputTooLarge, SandboxEnded, ExecInterrupted, CwdUnavailable,
         UserUnavailable, SandboxNotRunning, SandboxNotFound and Forbidden.

@@ -241,7 +241,7 @@ class Operator:
             restarts += 1
             pause = pause_seconds(restarts, self.state.rng, first=0.3, longest=_MAX_KOPF_PAUSE_SECONDS)
             LOG.warning("kopf ended (%s); its watches restart in %.1f s.", reason, pause)
-            self.state.metrics.shell_restarts.inc()
+            self.state.metrics.kopf_restarts.inc()
             await asyncio.sleep(pause)
             await self.resync.read_all()  # kopf watches only the resources that are served when it starts.
 
@@ -309,7 +309,7 @@ class Operator:
             return self.election.problem
         if self.pods.is_unserved:
             return self.pods.obstacle
-        pod_lists_keep_failing = self.pods.seconds_blind() > MAX_READ_FAILURE_SECONDS
+        pod_lists_keep_failing = self.pods.seconds_without_list() > MAX_READ_FAILURE_SECONDS
         # An unreachable API server says nothing about this replica, so only failures with a response count.
         if pod_lists_keep_failing and not self.pods.is_unanswered:
             return self.pods.obstacle

@@ -87,7 +87,7 @@ async def _run(settings: Settings) -> int:
     access = cluster_access(settings.kubeconfig)
     stopped = asyncio.Event()
     uses_election = settings.lease_duration_seconds > 0
-    leadership = Leadership(elected=uses_election)
+    leadership = Leadership(uses_election=uses_election)
     lease_timeout_seconds = Timing(settings.lease_duration_seconds).call_seconds
     metrics = Metrics()
     async with (

@@ -187,7 +187,7 @@ class ApiReporter:
         """Return whether the cached pods are too old to report. A late report is better than a wrong one."""
         # The cache is stale if the API server has been silent for too long, or if listing Pods keeps failing. The
         # second check is needed because even an error response resets `seconds_since_activity`.
-        age = max(self.pods.seconds_since_activity(), self.pods.seconds_blind())
+        age = max(self.pods.seconds_since_activity(), self.pods.seconds_without_list())
         if age > _SILENT_SECONDS:
             self._stale_cache.begin("silent", f"No reports: the stream of pods has been silent for {age:.0f} s.")
         else:

@@ -29,7 +29,7 @@ async def server() -> AsyncIterator[ScriptedServer]:
 @pytest.fixture
 async def operator(server: ScriptedServer) -> AsyncIterator[Operator]:
     async with Client(server.access) as client:
-        leadership = Leadership(elected=False)
+        leadership = Leadership(uses_election=False)
         yield Operator(Settings(), server.access, client, leadership=leadership, lease_client=client)
 
 
@@ -161,7 +161,7 @@ async def test_dashboard_shows_whether_this_replica_leads_and_which_replica_is_t
 ) -> None:
     now_s = 100.0
     async with Client(server.access) as client:
-        leadership = Leadership(elected=True, now_s=lambda: now_s)
+        leadership = Leadership(uses_election=True, now_s=lambda: now_s)
         settings = Settings(dashboard_port=1)
         operator = Operator(settings, server.access, client, leadership=leadership, lease_client=client)
         assert operator.page is not None

@@ -298,7 +298,7 @@ async def test_api_reporter_reports_every_node_repeatedly_with_a_staggered_sched
             await cluster.until_reported(node, 3)
 
 
-@pytest.mark.parametrize("how", ["seconds_since_activity", "seconds_blind"])
+@pytest.mark.parametrize("how", ["seconds_since_activity", "seconds_without_list"])
 async def test_api_reporter_pauses_reports_while_its_pod_cache_is_stale(
     cluster: ClusterFake, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:

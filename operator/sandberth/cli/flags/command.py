@@ -115,7 +115,7 @@ def show_flags(
         where = f"{namespace}/{names.FLAGS_CONFIGMAP}"
         typer.echo(f"sandberth: there is no ConfigMap {where}: all flags have their {values}", err=True)
     for problem in reading.problems:
-        typer.echo(f"sandberth: {printable(problem.claim)}; the operator keeps the last good value", err=True)
+        typer.echo(f"sandberth: {printable(problem.summary)}; the operator keeps the last good value", err=True)
     for key in reading.unknown:
         typer.echo(f"sandberth: {printable(key)} is not a known flag{suggestion(key)}", err=True)
     for warning in filter(None, (reading.warning, *state.warnings)):
@@ -224,7 +224,7 @@ def checked(settings: Iterable[str]) -> dict[str, str]:
     for key in reading.unknown:
         raise typer.BadParameter(f"{key!r} is not a known flag{suggestion(key)}. `sandberth flags` shows all")
     for problem in reading.problems:
-        raise typer.BadParameter(problem.claim)
+        raise typer.BadParameter(problem.summary)
     if reading.warning:
         typer.echo(f"sandberth: warning: {reading.warning}", err=True)
     normalised = reading.flags.by_key()

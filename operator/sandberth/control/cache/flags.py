@@ -156,7 +156,7 @@ def _warnings_about_ignored_keys(reading: Reading) -> list[_Warning]:
         warnings.append(_Warning(names.INVALID_FLAG, problem.key, message))
     # A value such as 0.5 or 50% gets a second warning, which says what to write instead.
     warnings += [
-        _Warning("FlagInPercent", problem.key, problem.claim)
+        _Warning("FlagInPercent", problem.key, problem.summary)
         for problem in reading.problems
         if problem.meant_percent is not None
     ]

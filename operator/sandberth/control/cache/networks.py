@@ -44,9 +44,9 @@ class Networks:
         self._build_specs()
         self.namespaces: Store[NamespaceFacts] = Store()
         self.policies: dict[str, Store[PolicyFacts]] = {name: Store() for name in self.specs}
-        # The network controller sets the callbacks `read_problem` and `request_policies`. `read_problem` returns why
+        # The network controller sets the callbacks `why_unreadable` and `request_policies`. `why_unreadable` returns why
         # the cached namespaces and NetworkPolicies cannot be trusted, or "" if they can.
-        self.read_problem: Callable[[], str] = lambda: "they have not been read yet"
+        self.why_unreadable: Callable[[], str] = lambda: "they have not been read yet"
         self.request_policies: Callable[[str], None] = lambda _: None
         self._write_problems: dict[str, str] = {}  # Why the last write of a NetworkPolicy failed, by namespace.
         # When each NetworkPolicy last changed, by namespace and name.
@@ -96,7 +96,7 @@ class Networks:
         if network is Network.OPEN:
             return None
         reason = PlacedReason.NETWORK_POLICY_MISSING
-        if problem := self.read_problem():
+        if problem := self.why_unreadable():
             message = f"network {network} needs namespaces and NetworkPolicies, but the operator cannot read them"
             return NetworkObstacle(reason, f"{message}: {problem}", _RETRY_AFTER_PROBLEM_SECONDS)
         facts = self.namespaces.by_name("", namespace)

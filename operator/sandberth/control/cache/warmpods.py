@@ -20,7 +20,7 @@ from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandboxpool import SandboxPool, UnreadablePool
 
 
-class Admitted(NamedTuple):
+class AdmissionVerdict(NamedTuple):
     """Admission's verdict on the Pods of a pool's template, from a dry run. `rejection` is "" if they pass."""
 
     checked_s: float
@@ -59,7 +59,7 @@ class CachedPool:
     last_miss: str | None = None
     outdated: frozenset[str] = frozenset()  # The UIDs of the pool's ready Pods that are due to be replaced.
     # The result of the latest dry run of a Pod create, by the digest of the pool's template.
-    admitted: dict[str, Admitted] = field(default_factory=dict)
+    admitted: dict[str, AdmissionVerdict] = field(default_factory=dict)
     admission_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 

@@ -20,13 +20,13 @@ def clock() -> float:
 class Leadership:
     """Says whether this process may write: always without leader election, and otherwise while it holds the Lease."""
 
-    def __init__(self, *, elected: bool, now_s: Callable[[], float] = clock) -> None:
-        self.uses_election = elected
+    def __init__(self, *, uses_election: bool, now_s: Callable[[], float] = clock) -> None:
+        self.uses_election = uses_election
         self._now_s = now_s
-        self._valid_until_s = -inf if elected else inf
+        self._valid_until_s = -inf if uses_election else inf
         self.is_over = False  # True once this process has deliberately given up leadership.
         self._became_leader = asyncio.Event()
-        if not elected:
+        if not uses_election:
             self._became_leader.set()
 
     @property

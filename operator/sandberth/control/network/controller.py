@@ -66,7 +66,7 @@ class NetworkController:
             by_name = {"fieldSelector": f"metadata.name={name}"}
             self._informers.append(new_informer(network_policy_path(), store, decode_policy, params=by_name))
             store.subscribe(self._handle_policy)
-        networks.read_problem = self._read_problem
+        networks.why_unreadable = self._read_problem
         networks.request_policies = self._enqueue
         networks.namespaces.subscribe(self._handle_namespace)
         state.stores.pods.subscribe(self._handle_pod)

@@ -70,12 +70,12 @@ class ExcludedNodes:
         """Whether a node is excluded because kube-scheduler could not bind the Pod to it."""
         return any(each.is_for_failed_binding for each in self._by_uid.values())
 
-    def count_rejection(self, pod_uid: str, node: Node | None, now_s: float, rng: Random, *, pod_failed: bool) -> None:
+    def count_rejection(self, pod_uid: str, node: Node | None, now_s: float, rng: Random, *, uses_a_try: bool) -> None:
         """Exclude the node that did not run a Pod. Each Pod counts once."""
         if self._counted_pod == pod_uid:
             return
         self._counted_pod = pod_uid
-        if pod_failed:
+        if uses_a_try:
             self.failed_starts += 1
         if node is None:
             return

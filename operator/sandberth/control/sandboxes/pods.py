@@ -68,7 +68,7 @@ class Pods:
             # An ordinary rejection is the node's fault, and so uses up none of the Sandbox's tries.
             uses_a_try = cause is Cause.START_FAILED
             node = fleet.by_name(pod.node_name)
-            excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=uses_a_try)
+            excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, uses_a_try=uses_a_try)
             is_last_try = uses_a_try and excluded.failed_starts >= MAX_FAILED_STARTS
         elif cause is Cause.NODE_RAN_SHORT:
             is_last_try = work.evictions + 1 >= MAX_EVICTIONS

@@ -242,7 +242,7 @@ class Waits:
         pause = pause_after(error, count, self._state.rng)
         # A Sandbox whose reconciles keep failing stops waiting for nodes and quota, so that it blocks no others. A
         # write conflict does not trigger this, because keep-alive renewals cause conflicts.
-        is_conflict = failure_of(error) is Failure.MOVED_ON
+        is_conflict = failure_of(error) is Failure.CONFLICT
         if count > 1 and not is_conflict:
             self.forget(uid)
         return pause

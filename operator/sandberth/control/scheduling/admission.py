@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from sandberth.control.cache.admissionhistory import is_avoidable
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.warmpods import Admitted
+from sandberth.control.cache.warmpods import AdmissionVerdict
 from sandberth.control.scheduling.quota import is_already_exceeded, is_quota_error
 from sandberth.control.scheduling.warmstart import Hit
 from sandberth.core.errors import SandberthError
@@ -79,7 +79,7 @@ async def _dry_run_once(
 
 def is_admitted(state: State, hit: Hit) -> bool:
     """Return whether a recent dry run has shown that a warm Pod would still be admitted as it is."""
-    admitted = hit.cached.admitted.get(hit.digest)
+    admitted = hit.cached_pool.admitted.get(hit.digest)
     if admitted is None:
         return False
     is_recent = state.now_s() - admitted.checked_s < RECHECK_SECONDS
@@ -88,7 +88,7 @@ def is_admitted(state: State, hit: Hit) -> bool:
 
 async def check_admission(state: State, hit: Hit, sandbox: Sandbox, requirements: Requirements) -> str:
     """Return why a warm Pod would not be admitted now, or "". Discard the pool's Pods that can never be used again."""
-    cached = hit.cached
+    cached = hit.cached_pool
     asked_s = state.now_s()
     overcommit_percent = hit.node.overcommit_percent(state.flags.best_of_k_max_overcommit)
 
@@ -120,21 +120,21 @@ async def check_admission(state: State, hit: Hit, sandbox: Sandbox, requirements
     return _problem(admitted, hit.pod.warm)
 
 
-def _is_temporary(result: DryRun, admitted: Admitted) -> bool:
+def _is_temporary(result: DryRun, admitted: AdmissionVerdict) -> bool:
     """Return whether the dry run has failed for a reason that may pass."""
     webhook_failed = result.error is not None and result.error.webhook_failed
     return admitted.is_over_quota or webhook_failed or is_avoidable(admitted.rejection)
 
 
-def _discard_inadmissible_pods(state: State, hit: Hit, admitted: Admitted) -> None:
-    pods = tuple(state.warm.by_pool.get(hit.cached.pool.uid, {}).values())
+def _discard_inadmissible_pods(state: State, hit: Hit, admitted: AdmissionVerdict) -> None:
+    pods = tuple(state.warm.by_pool.get(hit.cached_pool.pool.uid, {}).values())
     for pod in pods:
         has_same_template = pod.warm is not None and pod.warm.digest == hit.digest
         if has_same_template and not state.warm.is_held(pod.uid) and _problem(admitted, pod.warm):
             state.warm.discard(pod.uid)
 
 
-def _admitted(result: DryRun, now_s: float) -> Admitted:
+def _admitted(result: DryRun, now_s: float) -> AdmissionVerdict:
     message = "" if result.error is None else result.error.message
     is_over_quota = is_already_exceeded(message)
     # A Sandbox may take a warm Pod even if the quota has no room for another. The API server checks quotas after all
@@ -144,10 +144,10 @@ def _admitted(result: DryRun, now_s: float) -> Admitted:
     identity = None
     if result.pod is not None and result.pod.warm is not None:
         identity = result.pod.warm.identity
-    return Admitted(now_s, rejection, is_over_quota, result.is_non_root, identity)
+    return AdmissionVerdict(now_s, rejection, is_over_quota, result.is_non_root, identity)
 
 
-def _problem(admitted: Admitted, warm: Warm | None) -> str:
+def _problem(admitted: AdmissionVerdict, warm: Warm | None) -> str:
     if admitted.rejection or warm is None:
         return f"the API server would now reject its warm Pods: {admitted.rejection}"
     if admitted.identity is None:

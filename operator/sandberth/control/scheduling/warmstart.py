@@ -32,7 +32,7 @@ _OTHER_IMAGE_DISTANCE = 10  # A different image outweighs several other differen
 class Hit:
     """Names the warm Pod chosen for a Sandbox: the oldest matching one on the node that Best-of-K chose."""
 
-    cached: CachedPool
+    cached_pool: CachedPool
     pod: PodFacts
     choice: NodeChoice
     node: Node
@@ -44,7 +44,7 @@ class Hit:
 class Miss:
     """Says why a pool has no warm Pod for a Sandbox. Of several misses, the lowest `distance` is reported."""
 
-    cached: CachedPool
+    cached_pool: CachedPool
     reason: MissReason
     detail: str
     distance: int = 0
@@ -52,7 +52,7 @@ class Miss:
     @property
     def message(self) -> str:
         """The explanation of the cold start, for the message of the Sandbox's Placed condition."""
-        return f"cold start, not from pool {self.cached.pool.name}: {self.detail}"
+        return f"cold start, not from pool {self.cached_pool.pool.name}: {self.detail}"
 
 
 def find_warm_pod(

@@ -137,7 +137,7 @@ class Extender:
 
     def _readiness_problem(self) -> str | None:
         for informer in self._informers:
-            if not informer.is_synced or informer.seconds_blind() > MAX_READ_FAILURE_SECONDS:
+            if not informer.is_synced or informer.seconds_without_list() > MAX_READ_FAILURE_SECONDS:
                 return informer.obstacle or f"the first list of {informer.path} is not complete"
         return None
 

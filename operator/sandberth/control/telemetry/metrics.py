@@ -163,7 +163,7 @@ class Metrics:
             "Changes that a stream missed and a list found.",
             stream=("nodes", "nodecapacities"),
         )
-        self.shell_restarts = counter("sandberth_shell_restarts", "Times that kopf ended and was started again.")
+        self.kopf_restarts = counter("sandberth_shell_restarts", "Times that kopf ended and was started again.")
         self.takeover_seconds = Gauge(
             "sandberth_takeover_seconds",
             "Time from acquiring the Lease until this process could place; 0 before.",

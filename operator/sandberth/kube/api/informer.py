@@ -135,7 +135,7 @@ class Informer(Generic[T]):
         """Return the time since the last watch line, list or error response."""
         return self._clock() - self._active_at
 
-    def seconds_blind(self) -> float:
+    def seconds_without_list(self) -> float:
         """Return how long the informer has needed a new list without getting one, or 0 if it needs none."""
         return 0.0 if self._failing_since is None else self._clock() - self._failing_since
 

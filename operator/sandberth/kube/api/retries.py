@@ -27,7 +27,7 @@ class Failure(StrEnum):
     """The kinds of request failure. Each kind has its own retry delays."""
 
     REJECTED = "refused"  # The value is a label of released metrics.
-    MOVED_ON = "moved-on"
+    CONFLICT = "moved-on"
     BUSY = "busy"
     UNANSWERED = "unanswered"
 
@@ -36,7 +36,7 @@ class Failure(StrEnum):
 # server are capped at 8 s, so that work resumes soon after an outage.
 _PAUSES = {
     Failure.REJECTED: (1.0, 60.0),
-    Failure.MOVED_ON: (0.1, 4.0),
+    Failure.CONFLICT: (0.1, 4.0),
     Failure.BUSY: (0.25, 8.0),
     Failure.UNANSWERED: (0.25, 8.0),
 }
@@ -47,7 +47,7 @@ def failure_of(error: SandberthError) -> Failure:
     if not isinstance(error, ApiError):
         return Failure.UNANSWERED
     if error.conflict:
-        return Failure.MOVED_ON
+        return Failure.CONFLICT
     return Failure.REJECTED if error.is_definite_refusal else Failure.BUSY
 
 

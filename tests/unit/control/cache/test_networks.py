@@ -26,7 +26,7 @@ def a_sandbox(annotations=None, **fields):
 
 def networks_with(minimum=OPEN, default=OPEN, now_s=lambda: 0.0, *, is_terminating=False):
     networks = Networks(lambda: Settings(network=default), now_s)
-    networks.read_problem = lambda: ""
+    networks.why_unreadable = lambda: ""
     networks.namespaces.observe(NamespaceFacts("uid", "team", 1, minimum, None, is_terminating))
     return networks
 
@@ -77,7 +77,7 @@ def test_network_isolated_pod_waits_until_its_network_policy_is_correct_and_has_
 def test_network_isolated_pod_waits_if_its_namespace_is_terminating_or_network_policies_cannot_be_read():
     terminating = networks_with(is_terminating=True)
     unreadable = networks_with()
-    unreadable.read_problem = lambda: "the list failed"
+    unreadable.why_unreadable = lambda: "the list failed"
 
     for networks, expected in ((terminating, "is being deleted"), (unreadable, "the list failed")):
         store_policy(networks, 2)

@@ -91,7 +91,7 @@ class Replica:
         self.now_s = 1000.0
         self.exit_reasons: list[str] = []
         self._sleeps_left = 0
-        self.leadership = Leadership(elected=True, now_s=lambda: self.now_s)
+        self.leadership = Leadership(uses_election=True, now_s=lambda: self.now_s)
         client: Any = server
         self.election = Election(
             client,

@@ -16,7 +16,7 @@ WATCHED = """
 import sys, threading, time
 from sandberth.control.leaderelection.leadership import Leadership, clock
 from sandberth.control.leaderelection.watchdog import start_watchdog
-leadership = Leadership(elected=True)
+leadership = Leadership(uses_election=True)
 leadership.extend(clock() + 3600)
 start_watchdog(leadership)
 print("begun", flush=True)
@@ -28,7 +28,7 @@ time.sleep(1.5 if sys.argv[1] == "ends" else 100)
 
 
 def test_replica_is_always_the_leader_if_leader_election_is_disabled() -> None:
-    leadership = Leadership(elected=False, now_s=lambda: 1e12)
+    leadership = Leadership(uses_election=False, now_s=lambda: 1e12)
 
     leadership.check()
 
@@ -37,7 +37,7 @@ def test_replica_is_always_the_leader_if_leader_election_is_disabled() -> None:
 
 def test_replica_stops_being_the_leader_when_its_lease_renewal_deadline_passes() -> None:
     now_s = 10.0
-    leadership = Leadership(elected=True, now_s=lambda: now_s)
+    leadership = Leadership(uses_election=True, now_s=lambda: now_s)
     with pytest.raises(NotLeading):
         leadership.check()
 
@@ -51,7 +51,7 @@ def test_replica_stops_being_the_leader_when_its_lease_renewal_deadline_passes()
 
 
 def test_replica_cannot_extend_its_leadership_after_the_leadership_has_ended() -> None:
-    leadership = Leadership(elected=True, now_s=lambda: 0.0)
+    leadership = Leadership(uses_election=True, now_s=lambda: 0.0)
     leadership.extend(20.0)
 
     leadership.end()
@@ -61,7 +61,7 @@ def test_replica_cannot_extend_its_leadership_after_the_leadership_has_ended() -
 
 
 async def test_api_client_of_a_replica_that_is_not_the_leader_blocks_writes_and_allows_reads() -> None:
-    leadership = Leadership(elected=True)
+    leadership = Leadership(uses_election=True)
     async with scripted_server() as server, Client(server.access, before_write=leadership.check) as client:
         for method in ("POST", "PUT", "PATCH", "DELETE"):
             with pytest.raises(NotLeading):
@@ -78,7 +78,7 @@ async def test_api_client_of_a_replica_that_is_not_the_leader_blocks_writes_and_
 
 async def test_api_write_is_blocked_if_leadership_expires_while_the_write_waits_for_a_connection() -> None:
     now_s = 0.0
-    leadership = Leadership(elected=True, now_s=lambda: now_s)
+    leadership = Leadership(uses_election=True, now_s=lambda: now_s)
     leadership.extend(10.0)
     async with (
         scripted_server() as server,

@@ -35,7 +35,7 @@ from sandberth.kube.resources.sandbox import Sandbox
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold
 
 OS = "kubernetes.io/os"
-HIT = Hit(cached=None, pod=None, choice=None, node=None, digest="", network=Network.OPEN)
+HIT = Hit(cached_pool=None, pod=None, choice=None, node=None, digest="", network=Network.OPEN)
 SPREAD = [{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}]
 NO_POLICY = NetworkObstacle(PlacedReason.NETWORK_POLICY_MISSING, "they cannot be written", 5.0)
 

@@ -33,7 +33,7 @@ async def server() -> AsyncIterator[ScriptedServer]:
 @pytest.fixture
 async def operator(server: ScriptedServer) -> AsyncIterator[Operator]:
     async with Client(server.access) as client:
-        leadership = Leadership(elected=False)
+        leadership = Leadership(uses_election=False)
         yield Operator(Settings(), server.access, client, leadership=leadership, lease_client=client)
 
 

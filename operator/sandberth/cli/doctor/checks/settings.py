@@ -27,7 +27,7 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
     for problem in reading.problems:
         yield error(
             check,
-            f"{problem.claim}; the operator keeps the last good value",
+            f"{problem.summary}; the operator keeps the last good value",
             f"sandberth flags set {problem.key}=VALUE, or sandberth flags unset {problem.key}",
         )
     if reading.warning:

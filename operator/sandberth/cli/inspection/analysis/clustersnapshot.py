@@ -78,7 +78,7 @@ class ClusterSnapshot:
             missing = f"there is no ConfigMap {where}, so every flag has its default"
             return [f"{missing}; set --operator-namespace to Sandberth's namespace"]
         return [
-            f"flag {problem.claim}; this command uses the installed value, the operator keeps the last good value"
+            f"flag {problem.summary}; this command uses the installed value, the operator keeps the last good value"
             for problem in self.reading.problems
         ]
 

@@ -38,11 +38,11 @@ def claim(snapshot: ClusterSnapshot, sandbox: Sandbox, requirements: Requirement
         found = find_warm_pod(state, sandbox, requirements)
         if not isinstance(found, Hit):
             starts.cold_reason = (
-                why_no_pool(state, sandbox) if found is None else f"pool {found.cached.pool.name}: {found.detail}"
+                why_no_pool(state, sandbox) if found is None else f"pool {found.cached_pool.pool.name}: {found.detail}"
             )
             break
         state.warm.hold(f"what-if.{number}", found.pod.uid)
-        starts.by_pool[found.cached.pool.name] += 1
+        starts.by_pool[found.cached_pool.pool.name] += 1
         starts.by_node[found.pod.node_name] += 1
     return starts
 

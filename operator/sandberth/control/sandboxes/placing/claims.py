@@ -136,7 +136,7 @@ class Claims:
         template = sandbox.spec.pod_template
         found = find_warm_pod(state, sandbox, requirements, excluded)
         if isinstance(found, Hit) and work.notes.claim.rejection:
-            return Miss(found.cached, MissReason.CLAIM_REJECTED, work.notes.claim.rejection)
+            return Miss(found.cached_pool, MissReason.CLAIM_REJECTED, work.notes.claim.rejection)
         if isinstance(found, Hit) and template is not None:
             labels = pod_metadata(sandbox)["labels"]
             if terms := anti_affinity_terms(template.spec.get("affinity"), sandbox.namespace, labels):
@@ -144,7 +144,7 @@ class Claims:
                 found = find_warm_pod(state, sandbox, requirements, excluded)
         while isinstance(found, Hit) and not is_admitted(state, found):
             if problem := await check_admission(state, found, sandbox, requirements):
-                return Miss(found.cached, MissReason.CLAIM_REJECTED, problem)
+                return Miss(found.cached_pool, MissReason.CLAIM_REJECTED, problem)
             found = find_warm_pod(state, sandbox, requirements, excluded)
         return found
 
@@ -153,7 +153,7 @@ class Claims:
         state = self._state
         sandbox = work.sandbox
         number = work.next_attempt
-        pool = hit.cached.pool.name
+        pool = hit.cached_pool.pool.name
         state.warm.hold(work.uid, hit.pod.uid)
         work.notes.claim.hit = hit
         work.notes.claim.hit_version = work.seen.resource_version
@@ -183,9 +183,9 @@ class Claims:
     def _count_miss(self, work: Work, miss: Miss) -> None:
         if work.notes.claim.missed_attempt != work.next_attempt:
             self._state.metrics.pool_misses.labels(miss.reason).inc()
-            miss.cached.misses += 1
-            miss.cached.last_miss = statuses.shortened(f"Sandbox {work.sandbox.name}: {miss.detail}")
-            self._state.warm.notify(miss.cached.pool.uid)
+            miss.cached_pool.misses += 1
+            miss.cached_pool.last_miss = statuses.shortened(f"Sandbox {work.sandbox.name}: {miss.detail}")
+            self._state.warm.notify(miss.cached_pool.pool.uid)
         work.notes.claim.missed_attempt = work.next_attempt
         work.notes.claim.miss_message = miss.message
 
