@@ -176,7 +176,7 @@ class Preemption:
         state = self._state
         now_s = state.now_s()
         plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of, now_s=now_s)
-        for demand in self._sandboxes.demands_without_node()[-_MAX_DEMANDS_PER_ROUND:]:
+        for demand in self._sandboxes.demands_without_node()[:_MAX_DEMANDS_PER_ROUND]:
             plan.add(demand)
         for each in reversed(newest_first):
             is_still_waiting = each.pod.uid in self._unschedulable

@@ -43,6 +43,17 @@ async def test_warm_pod_is_preempted_only_if_the_waiting_sandbox_then_fits(
     assert harness.deleted == ([pod.name] if is_preempted else [])
 
 
+async def test_warm_pod_is_preempted_for_the_first_sandbox_however_many_wait_behind_it(harness, preemption):
+    pod = await harness.add_ready_pod()
+    first = Demand(some_requirements(memory_bytes=32 * GIB))
+    too_large = Demand(some_requirements(memory_bytes=33 * GIB))
+    harness.waiting.demands = [first] + [too_large] * 200
+
+    await preemption._run_round()
+
+    assert harness.deleted == [pod.name]
+
+
 async def test_pod_that_is_unschedulable_for_lack_of_cpu_causes_only_one_deletion_of_a_warm_pod(harness, preemption):
     pod = await harness.add_ready_pod()
     harness.add_unschedulable_pod("1 Insufficient cpu", cpu="8")
