@@ -208,9 +208,8 @@ class Events:
             # replica where to continue counting.
             if not event.is_single_occurrence:
                 patch = {"message": event.message, "lastTimestamp": now}
-                own_count = event.count
                 stored = await api.patch_event(event.about.namespace, event.name, patch)
-                event.count = own_count + stored.get("count", 0)
+                event.count += stored.get("count", 0)
 
 
 async def _update_stored(api: "Api", event: _Event, now: str) -> bool:

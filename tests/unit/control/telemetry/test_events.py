@@ -236,6 +236,25 @@ async def test_new_leader_updates_the_message_and_count_of_a_kubernetes_event_th
     assert (event["count"], event["message"]) == (3, "no room at all")
 
 
+async def test_new_leader_counts_repeats_that_happen_while_it_takes_over_an_event() -> None:
+    one = Recorder()
+    other = Recorder()
+    other.api = one.api
+    one.record()
+    await one.post()
+    other.record()
+
+    other.api.during_request = other.record
+    assert await other.post() == ["create", "patch"]
+    other.api.during_request = lambda: None
+    other.now_s += MIN_RESEND_SECONDS
+    other.record()
+    await other.post()
+
+    (event,) = one.api.events.values()
+    assert event["count"] == 5
+
+
 @pytest.mark.parametrize("character", ["x", "ß", "船"])
 async def test_event_message_is_cut_to_the_api_servers_limit(character: str) -> None:
     recorder = Recorder()
