@@ -241,7 +241,7 @@ def _validated(namespace: str, name: str, fields: SandboxFields) -> SandboxField
             field = f"spec.{argument}" if argument in {"command", "args"} else argument
             # Leave the invalid value out of the error message, because it may contain a secret.
             problems[field] = f"must be {expected.description}"
-            if isinstance(value, str):
+            if isinstance(value, str) and expected.description.startswith("a list"):
                 problems[field] += ", not one string"
     if problems:
         raise InvalidSandbox(namespace, name, problems)

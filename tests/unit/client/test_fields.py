@@ -107,6 +107,15 @@ def test_error_for_an_invalid_command_or_shutdown_time_names_the_field(fields: d
     assert list(raised.value.fields) == [field]
 
 
+@pytest.mark.parametrize(
+    ("argument", "advice"),
+    [("args", "must be a list of words, not one string"), ("shutdown_time", "must be a datetime")],
+)
+def test_error_for_a_string_mentions_one_string_only_where_a_list_is_expected(argument: str, advice: str) -> None:
+    with pytest.raises(InvalidSandbox, match=f"{advice}$"):
+        body_of(**{argument: "soon"})
+
+
 def test_client_error_for_a_misspelt_sandbox_keyword_argument_lists_the_valid_fields() -> None:
     with pytest.raises(TypeError, match=r"imagee is not a field of a Sandbox; the fields are .*image, "):
         body_of(imagee="x")
