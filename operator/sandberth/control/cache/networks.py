@@ -44,8 +44,8 @@ class Networks:
         self._build_specs()
         self.namespaces: Store[NamespaceFacts] = Store()
         self.policies: dict[str, Store[PolicyFacts]] = {name: Store() for name in self.specs}
-        # The network controller sets the callbacks `why_unreadable` and `request_policies`. `why_unreadable` returns why
-        # the cached namespaces and NetworkPolicies cannot be trusted, or "" if they can.
+        # The network controller sets the callbacks `why_unreadable` and `request_policies`. The first returns why the
+        # cached namespaces and NetworkPolicies cannot be trusted, or "" if they can.
         self.why_unreadable: Callable[[], str] = lambda: "they have not been read yet"
         self.request_policies: Callable[[str], None] = lambda _: None
         self._write_problems: dict[str, str] = {}  # Why the last write of a NetworkPolicy failed, by namespace.
