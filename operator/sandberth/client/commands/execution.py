@@ -146,8 +146,9 @@ class Executor:
             except NoShell:
                 self._missing_shells.add(candidate)
                 await stack.aclose()
-        if command.purpose:
-            raise NoShell("the image has no sh")  # The client's own scripts cannot run without one.
+        is_internal_script = bool(command.purpose)
+        if is_internal_script:
+            raise NoShell("the image has no sh")
         return await self._start_without_shell(stack, pod, command)
 
     async def _start_without_shell(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
@@ -243,8 +244,8 @@ async def _sending_input(process: AsyncProcess, content: bytes | None) -> AsyncI
         yield
         return
     if not process.can_close_stdin:
-        # Fail before any input is sent, because the command would never see the end of its input.
-        await process.close_stdin()  # This only raises the error that explains why.
+        # The command would never see the end of its input. Let `close_stdin` raise its error now, before any is sent.
+        await process.close_stdin()
     feeding = asyncio.create_task(_feed(process, content))
     try:
         yield

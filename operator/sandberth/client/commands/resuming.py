@@ -65,25 +65,31 @@ class ResumableProcess(WrappedProcess):
         await super()._handle_output(chunk)
 
     async def _handle_status(self, content: bytes) -> None:
+        if self._follower is not None:
+            await self._handle_follower_status(content)
+        await super()._handle_status(content)
+
+    async def _handle_follower_status(self, content: bytes) -> None:
+        """Count a follower's failure, or raise Withdrawn if it has found that the command never started."""
         try:
             exit_code = channels.exit_code_of(content)
         except ExecError:
-            exit_code = 0  # Kubernetes has ended the stream, as when a restarting kubelet reports 0.
-        # A follower itself never exits with 0, so only another code counts as its failure.
-        if self._follower is not None:
-            if exit_code == wrapper.WITHDRAWN:
-                await self._remove_stored_output()
-                self._fail(Withdrawn.with_fate(self._first_symptom, killed=True))
-            if exit_code != 0:
-                self._failed_followers += 1
-        await super()._handle_status(content)
+            return  # Kubernetes has ended the stream, which is not the follower's failure.
+        if exit_code == 0:
+            return  # A follower never exits with 0, but a restarting kubelet reports that.
+        if exit_code == wrapper.WITHDRAWN:
+            await self._remove_stored_output()
+            # `killed` tells the caller that the command is certainly not running.
+            self._fail(Withdrawn.with_fate(self._first_symptom, killed=True))
+        self._failed_followers += 1
 
     async def _handle_break(self, symptom: str) -> None:
         await self._raise_if_timed_out()
         self._first_symptom = self._first_symptom or symptom
-        # A follower cannot carry input. Before the start report, follow all the same, because the command may turn out
-        # to be withdrawn, and can then be sent again. If it has started after all, `start` gives up.
-        if self._start_report is not None and not self._has_sent_all_input:
+        # A follower cannot carry input, so a started command that needs more is lost. If it is unknown whether the
+        # command has started, a follower finds out: `start` then either raises Withdrawn or gives up.
+        is_known_to_have_started = self._start_report is not None
+        if is_known_to_have_started and not self._has_sent_all_input:
             await self._interrupt(self._first_symptom)
         if self._failed_followers >= _MAX_FAILED_FOLLOWERS:
             await self._interrupt(f"{self._first_symptom}, and no result was stored")

@@ -190,9 +190,9 @@ class FollowedLog:
                             LOG.warning("the node rotated the log while it was followed, so some output may be missing")
                         attempt.has_output = True
                         yield output
-                    # The kubelet's final error message does not undo the time for which the stream has worked.
-                    is_only_an_error = not output and bool(self._position.node_error)
-                    if not is_only_an_error:
+                    # Any data ends the silence, except the error message with which a kubelet may end the stream.
+                    # A stream that was long silent before that message still counts as having worked.
+                    if output or not self._position.node_error:
                         silent_since = time.monotonic()
         except ApiError as error:
             attempt.error = error
@@ -216,11 +216,12 @@ class FollowedLog:
                 return True
             if node_error:
                 raise LogLost(node_error)
-        # 2. Note whether the stream ended cleanly. One that the kubelet refused to serve changes nothing.
-        has_no_error = attempt.error is None and not node_error
+        # 2. Note whether the stream ended cleanly, unless the kubelet refused to serve it.
+        got_error_response = attempt.is_rejected or bool(node_error)
+        was_served = attempt.has_worked or not got_error_response
         if attempt.is_broken:
             self._is_drained = False
-        elif attempt.has_worked or has_no_error:
+        elif was_served:
             self._is_drained = True
         # 3. Let the container's state decide. After a clean end, its exit may take a moment to show in the status.
         wait_seconds = _STATUS_SECONDS if attempt.error is None else 0.0
@@ -245,7 +246,11 @@ class FollowedLog:
         return self._position.ends_with(line)
 
     async def _resolve_tail(self) -> None:
-        """Replace a `tail` that selects no lines by a fixed start, because the log may grow between two streams."""
+        """Drop `tailLines` if it is 0 or the log is empty.
+
+        Such a stream may end before its first line, and so leave no position to resume from. The next one would count
+        `tailLines` from the log's new end, and miss lines that were printed in between.
+        """
         if self._is_tail_resolved:
             return
         last_line = await self._last_line(self._start_params())

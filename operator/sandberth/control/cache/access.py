@@ -62,12 +62,11 @@ class Access:
         return None
 
     def _update_failures(self, what: str, error: Exception) -> None:
-        first_s = self._now_s()
+        now_s = self._now_s()
         earlier = self._failing.pop(what, None)
         if _is_unanswered(error):
-            return  # An unreachable API server says nothing about this replica, so the earlier failures stay forgotten.
-        if earlier is not None:
-            first_s = earlier.first_s
+            return  # An unreachable API server says nothing about this replica, so it ends the series of failures.
+        first_s = now_s if earlier is None else earlier.first_s
         self._failing[what] = _Failures(first_s, self._now_s(), str(error))
 
     def _update_rejections(self, what: str, error: ApiError) -> None:

@@ -39,6 +39,7 @@ class _NamespaceHistory:
     min_cpu_millicores: int = 0
     max_cpu_ratio: float = inf  # Of a CPU limit to its request.
     limit_range_learned_s: float = -inf
+    # Until then, a Pod's anti-affinity must not select Pods in all namespaces, because a quota rejects that.
     narrow_affinity_until_s: float = -inf
 
 

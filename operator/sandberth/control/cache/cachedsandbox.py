@@ -48,15 +48,21 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
     metadata = {key: value for key, value in body["metadata"].items() if key != "managedFields"}
     spec = body.get("spec") or {}
     status = body.get("status") or {}
-    kept = {"metadata": metadata, "spec": spec, "status": status}
-    uncacheable = [part for part in ("spec", "status") if not _are_cacheable([kept[part]])]
+    uncacheable = []
+    if not _are_cacheable([spec]):
+        uncacheable.append("spec")
+    if not _are_cacheable([status]):
+        uncacheable.append("status")
     problem = ""
     if uncacheable:
         parts = " and ".join(uncacheable)
         problem = f"{parts}: nested too deeply, or a number too large: nothing that a Pod can hold"
-        kept["spec"] = {}  # With an empty spec, an unreadable Sandbox is never given a node.
-    if "status" in uncacheable:
-        kept["status"] = {}
+    has_whole_status = "status" not in uncacheable
+    kept = {
+        "metadata": metadata,
+        "spec": {} if problem else spec,  # With an empty spec, an unreadable Sandbox is never given a node.
+        "status": status if has_whole_status else {},
+    }
     encoded = msgspec.json.encode(kept)
     # Copying saves memory in the cache, because the JSON encoder returns an oversized buffer.
     content = bytes(memoryview(encoded))
@@ -70,7 +76,7 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
         problem=problem,
         phase=phase,
         waiting_reason=_waiting_reason(status) if phase == Phase.PENDING else "",
-        has_whole_status="status" not in uncacheable,
+        has_whole_status=has_whole_status,
         claimed_pod_uid=_claimed_pod_uid(status) if phase == Phase.RUNNING else "",
     )
 

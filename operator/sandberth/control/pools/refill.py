@@ -68,6 +68,7 @@ class Refill:
         if lacks_launcher or not inventory.missing:
             return
         if inventory.unbound and not await self._state.unbound.is_permitted():
+            # RBAC does not let the operator bind Pods, so these would never get a node.
             for pod in inventory.unbound:
                 self._state.warm.discard(pod.uid)
             return
@@ -127,7 +128,7 @@ class Refill:
             # It has no node, yet does not wait for the operator's binding, so admission gave it another scheduler.
             self._wait(notes, _SCHEDULER_CHANGED, _SCHEDULER_CHANGED_RETRY_SECONDS)
         else:
-            notes.deleted_for_room = 0
+            notes.deleted_for_room = 0  # There was room, so the pool may again delete outdated Pods to make more.
             notes.created_s[pod.uid] = self._state.now_s()
         return None
 
@@ -162,14 +163,13 @@ class Refill:
             # Admission may allow more nodes, but a pool keeps its Pods only on those that its template allows.
             unusable |= {uid for uid, node in state.fleet.nodes.items() if not admits(node, requirements)}
         create_count = min(batch_size - len(to_bind), inventory.missing - len(inventory.unbound))
+        to_create = [None] * max(0, create_count)  # None stands for a Pod that does not exist yet.
 
-        for index in range(len(to_bind) + max(0, create_count)):
-            if index < len(to_bind):
-                pod = to_bind[index]
+        for pod in (*to_bind, *to_create):
+            if pod is not None:
                 slot = slot_of(pod)
                 pod_requirements = as_admitted(requirements, pod)
             else:
-                pod = None
                 slot = template.next_slot(state, notes)
                 pod_requirements = requirements
             throttled = self._throttled_nodes(starting_by_node, pod_requirements)
@@ -184,7 +184,8 @@ class Refill:
             state.metrics.count_image(image_presence)
             notes.last_slot = max(slot, notes.last_slot)
             starting_by_node[node.facts.uid] += 1
-            notes.creates.append(self._build_request(template, notes, node, slot, pod))
+            api_request = self._build_api_request(template, notes, node, slot, pod)
+            notes.creates.append(Attempts(state.now_s(), api_request))
         return None
 
     def _choose_node(self, requirements: Requirements, excluded: set[str]) -> tuple[Request, NodeChoice]:
@@ -231,9 +232,9 @@ class Refill:
             if node.facts.labels.get(ARCHITECTURE_LABEL) not in launcher.ARCHITECTURES
         }
 
-    def _build_request(
+    def _build_api_request(
         self, template: Template, notes: PoolNotes, node: Node, slot: int, pod: PodFacts | None
-    ) -> Attempts:
+    ) -> OpenRequest:
         """Return the request that binds an unbound Pod to the node, or creates one there if `pod` is None."""
         state = self._state
         if pod is None:
@@ -243,8 +244,7 @@ class Refill:
         else:
             body = binding(pod, node.facts)
             pod_uid = pod.uid
-        request = OpenRequest(slot, template.pool.attempt_id(slot), node.facts.name, body, binds_pod_uid=pod_uid)
-        return Attempts(state.now_s(), request)
+        return OpenRequest(slot, template.pool.attempt_id(slot), node.facts.name, body, binds_pod_uid=pod_uid)
 
     def _no_node_problem(self, template: Template, choice: NodeChoice) -> Problem:
         if self._preemption.kept or Rejection.KEPT in choice.rejected:

@@ -1,4 +1,7 @@
-"""Follows a Sandbox's Pod: writes its state to the status, and ends the attempt if the Pod ends or cannot be bound."""
+"""Follows a Sandbox's Pod: writes its state to the status, and ends the attempt if the Pod ends or cannot be bound.
+
+A `Result` says when to look again, so the `min` of two is the one that is due sooner.
+"""
 
 import re
 from dataclasses import dataclass
@@ -104,13 +107,15 @@ class Pods:
                 return await self._lifetime.finish(work, after_start_deadline(work.sandbox, pod), pod)
             result = Result(seconds_left)
         node = self._state.fleet.by_name(pod.node_name)
+        # The status calls the Pod of an unreachable node alive, which would be wrong if the node is gone.
+        node_is_unreachable = not node_is_gone and node is not None and not node.facts.ready
         record, message = work.decision_and_message_for(pod)
         status = statuses.pod_status(
             work.status,
             pod,
             attempt=work.number_of(pod),
             stamp=work.stamp,
-            node_ready=node_is_gone or node is None or node.facts.ready,
+            node_ready=not node_is_unreachable,
             removal_reason=notes.pod.removal_reason,
             placed_message=message,
             record=record,
@@ -193,7 +198,8 @@ class Pods:
     def _seconds_until_reported(self, work: Work, pod: PodFacts) -> float:
         """Return how much longer the status hides that a Pod is unschedulable."""
         timer = work.notes.pod.unschedulable
-        if pod.unschedulable is None or timer.pod_uid is None:
+        timer_is_running = timer.pod_uid is not None  # It is not started for a Pod that is already being deleted.
+        if pod.unschedulable is None or not timer_is_running:
             return inf
         ready = work.status.condition(SandboxCondition.READY)
         if ready is not None and ready.message.startswith(statuses.SCHEDULER_PREFIX):
@@ -202,10 +208,11 @@ class Pods:
         return timer.began_s + delay - work.now_s
 
     async def _report_no_node(self, work: Work, pod: PodFacts) -> Result:
-        """Write to the status why a Pod has no node yet. The write is delayed in case the Pod is bound quickly."""
+        """Write to the status why a Pod has no node yet."""
         attempts = work.notes.attempts
         attempts.pod_age.stop()  # The start deadline begins only when the Pod is bound to a node.
         seconds_left = attempts.first_seen_s + _REPORT_UNBOUND_AFTER_SECONDS - work.now_s
+        # The optional scheduler also gets Pods for which there is room. It binds those fast, so a delay saves a write.
         if self._state.settings.scheduler_name and seconds_left > 0:
             return Result(seconds_left)
         message = self._no_node_message(pod)

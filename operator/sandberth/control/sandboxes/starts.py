@@ -49,6 +49,7 @@ class FailedStarts:
         is_last_try = await self.is_last_try(work, pod)
         what = f"unable to start on {pod.node_name}"
         ending = Ending(_cause_of_wait(pod), pod.ran, what, pod.start_failure, is_last_try)
+        # This ending is only a proposal. The rules may keep the Pod instead, for example if it is the last try.
         keeps_waiting = outcome_of(ending, work.sandbox.spec.recovery) is None
         if keeps_waiting:
             return self._judge_missing_image(work, pod)
@@ -86,14 +87,16 @@ class FailedStarts:
         if requirements is None:
             return False
         parameters = state.flags.parameters
-        failing = failing_nodes(state, work.sandbox.namespace)
+        failing_for_namespace = failing_nodes(state, work.sandbox.namespace)
+        already_tried = exclusions.failed_nodes
         wrong_architecture = exclusions.nodes_with_wrong_architecture(state.fleet.nodes, work.sandbox.spec)
-        excluded = failing.union(exclusions.failed_nodes, wrong_architecture)
+        ruled_out = failing_for_namespace.union(already_tried, wrong_architecture)
         others = (node for node in state.fleet.nodes.values() if node.facts.name != pod.node_name)
         if with_room:
-            excluded |= exclusions.refresh(state.fleet.nodes, work.now_s, work.sandbox.spec)
-            return any(rejection(node, requirements, excluded, parameters, work.now_s) is None for node in others)
-        return any(can_ever_fit(node, requirements, excluded, parameters) for node in others)
+            avoided_for_now = exclusions.refresh(state.fleet.nodes, work.now_s, work.sandbox.spec)
+            ruled_out |= avoided_for_now
+            return any(rejection(node, requirements, ruled_out, parameters, work.now_s) is None for node in others)
+        return any(can_ever_fit(node, requirements, ruled_out, parameters) for node in others)
 
     def _judge_missing_image(self, work: Work, pod: PodFacts) -> Ending | Result:
         notes = work.notes.pod

@@ -21,7 +21,8 @@ from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.kube.resources.pods import PodFacts
 
-# A node can be rejected for these reasons although the Pod's requests fit.
+# A node can be rejected for these reasons although the Pod's requests fit. That includes MEMORY, because Sandberth adds
+# up sizes as well as requests. The full-node term covers only those that are also in `FULL_BY_OWN_RULES`.
 _OWN_RULES = frozenset(
     {
         Rejection.DISABLED,

@@ -26,7 +26,10 @@ MIN_SCORED_CPU = 100
 
 
 def expected_use(reserved: int, burst: int, share: float) -> int:
-    """Return the memory of a young Sandbox that may use `burst` more than it reserves."""
+    """Return the memory that a Sandbox is expected to use once it works: `share` times what it reserves.
+
+    Its limit, which is `burst` above the reservation, caps that.
+    """
     return min(round(share * reserved), reserved + burst)
 
 
@@ -74,12 +77,12 @@ class Allocation:
     optimistically_removed: bool = False
     warm: bool = False  # A warm Pod belongs to a pool, and no Sandbox has claimed it.
     by_extender: bool = False  # The Pod belongs to the scheduler that asks the extender.
-    # `usage.py` explains the rest.
+    # `usage.py` estimates the Pod's memory use from the remaining fields.
     namespace: str = ""
     running_since_s: float = inf  # When a measurement first included it.
-    settled: bool = False
-    used_memory: int = 0
-    memory_share: float = 1.0
+    settled: bool = False  # Whether it has run long enough for its measured use to be trusted. Until then it is young.
+    used_memory: int = 0  # As last measured.
+    memory_share: float = 1.0  # While it is young, it is expected to use this multiple of its reserved memory.
 
     @property
     def memory_limit(self) -> int:
@@ -204,10 +207,10 @@ class Measurement(NamedTuple):
     fresh_until_s: float = -inf  # After this time, nodes with a fresh measurement are preferred.
     counts_until_s: float = -inf  # After this time, estimates ignore the measurement.
     active_cpu: int = 0  # What the node held then, without warm Pods.
-    cpu_share: float = 0.0
+    cpu_share: float = 0.0  # How much of their CPU size the Sandboxes of all nodes use.
     sandbox_memory: Mapping[str, int] = MappingProxyType({})  # By attempt ID.
-    other_memory: int = 0
-    shares: Shares = Shares()
+    other_memory: int = 0  # The used memory that belongs to no sandbox.
+    shares: Shares = Shares()  # How much of their reserved memory the Sandboxes of each namespace use.
 
 
 @dataclass(slots=True)
@@ -408,7 +411,10 @@ class Account:
         self.last_report.score = replace(self.score)
 
     def rebuilt_optimistic_sums(self) -> OptimisticSums:
-        """Return the sums for a process that did not make the creates and deletes, from Pods and the last report."""
+        """Return the optimistic sums, with the delta derived by comparing the node's Pods with its last report.
+
+        A standby or a new leader needs this, because only the process that creates and deletes Pods counts the delta.
+        """
         report = self.report
         sums = self.optimistic
         if report is None:
@@ -417,6 +423,7 @@ class Account:
             sizes = [each.nominal for each in self.allocations.values() if each.counts_optimistically]
             delta = sum(sizes, ZERO) - sum(report.sandboxes.values(), ZERO)
         else:
+            # The report does not list all sandboxes, so compare the node's totals instead.
             in_progress = Resources(sums.in_progress_cpu, sums.in_progress_memory)
             delta = self.held - in_progress - report.allocated
         return replace(sums, delta_cpu=delta.cpu_millicores, delta_memory=delta.memory_bytes)

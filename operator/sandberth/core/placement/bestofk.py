@@ -129,7 +129,10 @@ def _rank(node: Node, candidates: Candidates, request: Request) -> _Rank:
 
 
 def _with_newest_needed_node(sample: list[Node], candidates: Candidates, request: Request) -> list[Node]:
-    """Swap the newest needed node into the sample, if it is below the target load and no sampled node is."""
+    """Swap the newest needed node into the sample, if it is below the target load and the sampled nodes are not.
+
+    While the load grows, it is often the only such node, and a random sample would rarely include it.
+    """
     if candidates.preferred_is_eligible:
         return sample
     newest = candidates.needed.newest_if_emptier(sample, request.parameters)

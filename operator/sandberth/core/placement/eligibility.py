@@ -36,12 +36,13 @@ def rejection(
 def _lack_of_room(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> Rejection | None:
     why_full = _why_full(node, requirements, parameters)
     if why_full is None:
-        is_above_ceiling = exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=True)
-        return Rejection.MEMORY_CEILING if is_above_ceiling else None
-    # The node is full, but warm Pods would serve the Sandbox or give way to it. So if only they fill the node, and it
-    # is above its ceiling too, the ceiling is the real reason.
-    is_above_ceiling = exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False)
-    if is_above_ceiling and _fits_without_warm_pods(node, requirements, parameters):
+        if exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=True):
+            return Rejection.MEMORY_CEILING
+        return None
+    # A node that only warm Pods fill is not really full, because the Sandbox could take the place of one. If the
+    # ceiling forbids even that, it is the real reason.
+    ceiling_forbids_claim = exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False)
+    if ceiling_forbids_claim and _fits_without_warm_pods(node, requirements, parameters):
         return Rejection.MEMORY_CEILING
     return why_full
 
@@ -102,8 +103,9 @@ def admits_claim(node: Node, requirements: Requirements, parameters: Parameters,
     max_sandboxes = node.settings.max_sandboxes
     if max_sandboxes is not None and account.sandboxes >= max_sandboxes:
         return False
-    active_cpu = account.held_cpu - account.score.warm_cpu + requirements.nominal.cpu_millicores
+    cpu_without_warm_pods = account.held_cpu - account.score.warm_cpu
+    cpu_after_claim = cpu_without_warm_pods + requirements.nominal.cpu_millicores
     overcommit_percent = node.overcommit_percent(parameters.overcommit_percent)
-    if active_cpu * 100 > overcommit_percent * account.allocatable.cpu_millicores:
+    if cpu_after_claim * 100 > overcommit_percent * account.allocatable.cpu_millicores:
         return False
     return not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False)
