@@ -100,7 +100,7 @@ class Refill:
         if not errors:
             notes.backoff.rejections = 0
         elif "violates PodSecurity" in str(errors[0]) and notes.non_root_until_s <= self._state.now_s():
-            # Try again at once as non-root, and back off only if that is rejected too.
+            # Try again at once, as non-root if the template allows it. Back off only if that is rejected too.
             notes.non_root_until_s = self._state.now_s() + RECHECK_SECONDS
         else:
             self._back_off(notes, errors[0])

@@ -376,7 +376,7 @@ class SandboxController:
                 # A binding is not repeated while its Pod exists. Deleting that Pod settles it.
                 pod = await self._adopt_cached_pod(uid, attempts, pod)
             if pod is None and attempts.open_request is not None:
-                pod, retry = await self._settle_request(uid, attempts)  # Any response closes the request.
+                pod, retry = await self._settle_request(uid, attempts)  # A definite response closes the request.
                 is_still_unanswered = pod is None and attempts.open_request is not None
                 if is_still_unanswered:
                     return retry

@@ -371,7 +371,7 @@ def _retry_seconds(seconds_to_asking: float, inputs: SandboxInputs, *, is_asking
     asks_successfully = is_asking and not inputs.unbound.is_at_limit
     if asks_successfully or inputs.unbound.has_asked_for_node:
         return inputs.recheck_seconds
-    # It is time to ask, but the Sandbox cannot do so yet. No event says when it can, so it polls.
+    # It is time to ask, but the Sandbox has not done so. There may be no event when it can, so it polls.
     return min(inputs.recheck_seconds, _UNBOUND_RETRY_SECONDS)
 
 
