@@ -97,7 +97,7 @@ class Run:
                 if self._contender == SCORED_POD_TARGET:
                     figures["not_scored"] = await asyncio.to_thread(self._count_not_scored, pods)
             if await burst.delete_all(TIMEOUT_SECONDS):
-                raise BenchError(f"waited {TIMEOUT_SECONDS:.0f} s in vain until all Pods are gone")
+                raise BenchError(f"timed out after {TIMEOUT_SECONDS:.0f} s waiting until all Pods are gone")
         return figures
 
     async def _prepare_nodes(self, workload: Workload) -> None:

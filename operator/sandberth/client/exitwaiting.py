@@ -67,7 +67,7 @@ async def _wait_for_last_pod(locator: Locator, container: str) -> Mapping[str, A
             elif program_exit is not None or phase == "Failed":
                 return pod
         tries += 1
-        await asyncio.sleep(backoff_seconds(tries, first=0.05, longest=1.0))
+        await asyncio.sleep(backoff_seconds(tries, first_seconds=0.05, max_seconds=1.0))
 
 
 def _failed_to_start(program_exit: Exit | None, pod_phase: str | None) -> bool:

@@ -149,7 +149,9 @@ class Locator:
             if loop_time() >= deadline:
                 raise SandboxNotRunning(namespace, name, f"owns no running Pod after {seconds:g} s; see its conditions")
             tries += 1
-            await asyncio.sleep(backoff_seconds(tries, first=_FIRST_PAUSE_SECONDS, longest=_MAX_PAUSE_SECONDS))
+            await asyncio.sleep(
+                backoff_seconds(tries, first_seconds=_FIRST_PAUSE_SECONDS, max_seconds=_MAX_PAUSE_SECONDS)
+            )
             snapshot = await self.read_sandbox()
         if pod := await self._cold_pod(snapshot):
             return pod

@@ -13,7 +13,7 @@ class ThreadPerCall(ThreadPoolExecutor):
     """Starts a thread for each call, such as a DNS lookup.
 
     Python's pools reject work after the main thread ends, but other threads may still have Sandboxes to delete.
-    This class does not use the pool of its base class, but `loop.set_default_executor` accepts only a ThreadPoolExecutor.
+    The base class's pool stays unused, but `loop.set_default_executor` accepts only a ThreadPoolExecutor.
     """
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> "Future[T]":

@@ -239,7 +239,7 @@ class Operator:
             if self.state.now_s() - began_s >= _KOPF_BACKOFF_RESET_SECONDS:
                 restarts = 0
             restarts += 1
-            pause = pause_seconds(restarts, self.state.rng, first=0.3, longest=_MAX_KOPF_PAUSE_SECONDS)
+            pause = pause_seconds(restarts, self.state.rng, first_seconds=0.3, max_seconds=_MAX_KOPF_PAUSE_SECONDS)
             LOG.warning("kopf ended (%s); its watches restart in %.1f s.", reason, pause)
             self.state.metrics.kopf_restarts.inc()
             await asyncio.sleep(pause)

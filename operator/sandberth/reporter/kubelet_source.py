@@ -206,7 +206,7 @@ class KubeletReporter:
         self._failures += 1
         longest = self.settings.interval_seconds
         pause = pause_seconds(
-            self._failures, self._rng, first=_FIRST_RETRY_SECONDS, longest=longest, jitter=EQUAL_JITTER
+            self._failures, self._rng, first_seconds=_FIRST_RETRY_SECONDS, max_seconds=longest, jitter=EQUAL_JITTER
         )
         pause = max(pause, retry_after_seconds(error))
         self._retry = asyncio.get_running_loop().call_later(pause, self.schedule.wake)

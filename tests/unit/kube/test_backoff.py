@@ -11,7 +11,7 @@ class NoJitter(Random):
 
 
 def test_backoff_doubles_with_each_failure_up_to_the_maximum() -> None:
-    pauses = [pause_seconds(count, NoJitter(), first=1, longest=10) for count in range(1, 8)]
+    pauses = [pause_seconds(count, NoJitter(), first_seconds=1, max_seconds=10) for count in range(1, 8)]
 
     assert pauses == [1, 2, 4, 8, 10, 10, 10]
 
@@ -19,7 +19,7 @@ def test_backoff_doubles_with_each_failure_up_to_the_maximum() -> None:
 def test_backoff_jitter_is_at_most_20_percent() -> None:
     rng = Random(1)
 
-    pauses = [pause_seconds(1, rng, first=10) for _ in range(1000)]
+    pauses = [pause_seconds(1, rng, first_seconds=10) for _ in range(1000)]
 
     assert 8 <= min(pauses) < 8.2
     assert 11.8 < max(pauses) <= 12
@@ -27,4 +27,4 @@ def test_backoff_jitter_is_at_most_20_percent() -> None:
 
 def test_backoff_stays_within_bounds_for_zero_or_very_many_failures() -> None:
     assert pause_seconds(0, NoJitter()) == 1
-    assert pause_seconds(10**9, NoJitter(), longest=60) == 60
+    assert pause_seconds(10**9, NoJitter(), max_seconds=60) == 60

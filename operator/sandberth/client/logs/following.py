@@ -293,7 +293,7 @@ class FollowedLog:
             if self._container_state is not _ContainerState.RUNNING or time.monotonic() >= deadline:
                 return
             tries += 1
-            await asyncio.sleep(backoff_seconds(tries, first=0.05, longest=0.25))
+            await asyncio.sleep(backoff_seconds(tries, first_seconds=0.05, max_seconds=0.25))
 
     def _state_in(self, pod: Mapping[str, Any] | None) -> _ContainerState:
         if pod is None or pod["metadata"]["uid"] != self._pod_uid:

@@ -36,7 +36,7 @@ class _EndlessBackoffs:
     def __iter__(self) -> Iterator[float]:
         rng = random.Random()
         for failures in itertools.count(1):
-            yield pause_seconds(failures, rng, first=0.1, longest=1.0)
+            yield pause_seconds(failures, rng, first_seconds=0.1, max_seconds=1.0)
 
 
 class _NoDiffs(kopf.DiffBaseStorage):

@@ -202,7 +202,7 @@ class Resync:
                 self.access.record_failure(what, error)
                 self.unserved = self.obstacle if isinstance(error, NotServed) else None
                 LOG.warning("Cannot read %s yet: %s", what, error, exc_info=not is_expected)
-                await asyncio.sleep(pause_seconds(failures, self._state.rng, first=0.2, longest=5.0))
+                await asyncio.sleep(pause_seconds(failures, self._state.rng, first_seconds=0.2, max_seconds=5.0))
             else:
                 self.obstacle = None
                 self.unserved = None

@@ -182,7 +182,7 @@ class NetworkController:
         except SandberthError as error:
             failures = self._failures.get(namespace, 0) + 1
             self._failures[namespace] = failures
-            pause = pause_seconds(failures, self._state.rng, first=0.2, longest=_MAX_PAUSE_SECONDS)
+            pause = pause_seconds(failures, self._state.rng, first_seconds=0.2, max_seconds=_MAX_PAUSE_SECONDS)
             self.queue.add_after(namespace, pause)
             level = logging.WARNING if failures == 1 else logging.DEBUG
             LOG.log(level, "The NetworkPolicies of namespace %s cannot be written: %s; retrying.", namespace, error)

@@ -81,10 +81,10 @@ class ExcludedNodes:
             return
         self._kubelet_rejections += 1
         count = self._kubelet_rejections
-        pause = pause_seconds(count, rng, longest=_MAX_EXCLUSION_SECONDS)
+        pause = pause_seconds(count, rng, max_seconds=_MAX_EXCLUSION_SECONDS)
         # Let the Sandbox retry this node eventually even if the Node object never changes, because a kubelet that
         # rejected a Pod can recover without such a change.
-        expiry = pause_seconds(count, rng, first=_FIRST_EXPIRY_SECONDS, longest=_MAX_EXCLUSION_SECONDS)
+        expiry = pause_seconds(count, rng, first_seconds=_FIRST_EXPIRY_SECONDS, max_seconds=_MAX_EXCLUSION_SECONDS)
         self._by_uid[node.facts.uid] = _Exclusion(until_s=now_s + pause, expires_s=now_s + expiry, changes=node.changes)
 
     def count_failed_start(self, pod_uid: str, node: Node | None, now_s: float, *, lacks_address: bool) -> None:
@@ -125,7 +125,7 @@ class ExcludedNodes:
         self._failed_bindings += 1
 
         # This node may turn out to be the last of its round.
-        round_pause = pause_seconds(self.rounds + 1, rng, first=first_pause, longest=_MAX_EXCLUSION_SECONDS)
+        round_pause = pause_seconds(self.rounds + 1, rng, first_seconds=first_pause, max_seconds=_MAX_EXCLUSION_SECONDS)
         self.retry_unbindable_at_s = now_s + round_pause
 
         # The exclusions of the nodes that failed earlier may have got an expiry, which is taken away again.
@@ -139,7 +139,7 @@ class ExcludedNodes:
         if self._failed_bindings % _NODES_BEFORE_BACKOFF != 0:
             return 0.0
         batches = self._failed_bindings // _NODES_BEFORE_BACKOFF
-        return pause_seconds(batches, rng, longest=_MAX_EXCLUSION_SECONDS)
+        return pause_seconds(batches, rng, max_seconds=_MAX_EXCLUSION_SECONDS)
 
     def forget_counts(self) -> None:
         """Reset the failure counts, because the Sandbox's Pod is running or it was suspended."""

@@ -169,5 +169,5 @@ class WorkQueue(Generic[K]):
         count = self._consecutive_failures.get(key, 0) + 1
         self._consecutive_failures[key] = count
         self.failures += 1
-        pause = backoff_seconds(count, first=_FIRST_BACKOFF_SECONDS, longest=_MAX_BACKOFF_SECONDS)
+        pause = backoff_seconds(count, first_seconds=_FIRST_BACKOFF_SECONDS, max_seconds=_MAX_BACKOFF_SECONDS)
         asyncio.get_running_loop().call_later(pause, self.add, key)

@@ -122,9 +122,11 @@ def _eviction_advice(pod: PodFacts, spec: SandboxSpec) -> str:
         return "it had not started, and no reservation covers images, so its nodes need larger disks"
     if message.startswith(f"{LOW_ON_RESOURCE}ephemeral-storage"):
         return f"reserve the disk that it needs with {disk_field}"
-    if OWN_DISK_LIMIT.match(message):
-        return "raise the volume's sizeLimit in podTemplate" if "EmptyDir" in message else f"raise {disk_field}"
-    return ""
+    if not OWN_DISK_LIMIT.match(message):
+        return ""
+    if "EmptyDir" in message:
+        return "raise the volume's sizeLimit in podTemplate"
+    return f"raise {disk_field}"
 
 
 def _oom_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:

@@ -136,4 +136,4 @@ async def _wait_until_healthy(sandbox: AsyncSandbox, service: Service, check: He
             problem = f"exit code {done.exit_code} {(done.stdout + done.stderr)[-_SHOWN_OUTPUT:]}".strip()
         if is_last:
             raise StartError(f"healthcheck did not pass within {check.deadline_seconds:g} s: {problem}")
-        await asyncio.sleep(backoff_seconds(tries, first=0.1, longest=check.pause_seconds))
+        await asyncio.sleep(backoff_seconds(tries, first_seconds=0.1, max_seconds=check.pause_seconds))

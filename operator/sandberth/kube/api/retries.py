@@ -53,8 +53,8 @@ def failure_of(error: SandberthError) -> Failure:
 
 def pause_of(failure: Failure, failures: int, rng: Random) -> float:
     """Return the retry delay in seconds after `failures` consecutive failures of one kind."""
-    first, longest = _PAUSES[failure]
-    return pause_seconds(failures, rng, first=first, longest=longest)
+    first_seconds, max_seconds = _PAUSES[failure]
+    return pause_seconds(failures, rng, first_seconds=first_seconds, max_seconds=max_seconds)
 
 
 def pause_after(error: SandberthError, failures: int, rng: Random) -> float:
@@ -67,26 +67,33 @@ def pause_after(error: SandberthError, failures: int, rng: Random) -> float:
     return max(pause, min(asked_for, _MAX_RETRY_AFTER_SECONDS) * rng.uniform(1.0, 1.2))
 
 
-def backoff_seconds(failures: int, *, first: float, longest: float) -> float:
+def backoff_seconds(failures: int, *, first_seconds: float, max_seconds: float) -> float:
     """Return the delay after `failures` consecutive failures (from 1): doubled each time, without jitter."""
-    return min(longest, first * 2.0 ** min(max(failures - 1, 0), 20))
+    doublings = min(max(failures - 1, 0), 20)
+    return min(max_seconds, first_seconds * 2.0**doublings)
 
 
 def pause_seconds(
-    failures: int, rng: Random, *, first: float = 1.0, longest: float = 60.0, jitter: tuple[float, float] = (0.8, 1.2)
+    failures: int,
+    rng: Random,
+    *,
+    first_seconds: float = 1.0,
+    max_seconds: float = 60.0,
+    jitter: tuple[float, float] = (0.8, 1.2),
 ) -> float:
     """Return `backoff_seconds` times a random factor in the range `jitter`."""
-    return backoff_seconds(failures, first=first, longest=longest) * rng.uniform(*jitter)
+    backoff = backoff_seconds(failures, first_seconds=first_seconds, max_seconds=max_seconds)
+    return backoff * rng.uniform(*jitter)
 
 
 def watch_pause(failures: int, rng: Random) -> float:
     """Return the delay before reopening a watch. After an outage a watch stays down for at most 2 s."""
-    return pause_seconds(failures, rng, first=0.1, longest=2.0, jitter=EQUAL_JITTER)
+    return pause_seconds(failures, rng, first_seconds=0.1, max_seconds=2.0, jitter=EQUAL_JITTER)
 
 
 def client_pause(error: Exception, failures: int) -> float:
     """Return the Python client's delay before a retry. The caller's deadline limits a long Retry-After."""
-    return max(backoff_seconds(failures, first=0.1, longest=2.0), retry_after_seconds(error))
+    return max(backoff_seconds(failures, first_seconds=0.1, max_seconds=2.0), retry_after_seconds(error))
 
 
 def retry_after_seconds(error: Exception) -> float:

@@ -114,7 +114,7 @@ class Burst:
     async def require(self, predicate: Callable[[], bool], seconds: float, what: str) -> None:
         """Wait until the predicate holds. Raises ClusterError, which says `what` was awaited."""
         if not await self.until(predicate, seconds):
-            raise ClusterError(f"waited {seconds:g} s in vain until {what}")
+            raise ClusterError(f"timed out after {seconds:g} s waiting until {what}")
 
     def delete_after(self, record: Milestones, seconds: float) -> None:
         asyncio.get_running_loop().call_later(seconds, self._to_delete.put_nowait, record)

@@ -89,5 +89,5 @@ async def delete_object(client: Client, resource: Resource, namespace: str, name
 
 
 def _pause(error: SandberthError, attempt: int) -> float:
-    backoff = backoff_seconds(attempt, first=_PAUSE_SECONDS, longest=_MAX_PAUSE_SECONDS)
+    backoff = backoff_seconds(attempt, first_seconds=_PAUSE_SECONDS, max_seconds=_MAX_PAUSE_SECONDS)
     return min(retry_after_seconds(error) or backoff, _MAX_PAUSE_SECONDS)

@@ -122,7 +122,7 @@ async def test_burst_says_what_it_waited_for_in_vain() -> None:
     burst = a_burst(ScriptedClient())
     await burst.create(burst.add("a"))
 
-    with pytest.raises(ClusterError, match="waited 0 s in vain until all run"):
+    with pytest.raises(ClusterError, match="timed out after 0 s waiting until all run"):
         await burst.require(burst.is_settled, 0, "all run")
 
 
