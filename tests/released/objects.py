@@ -133,6 +133,13 @@ def add_memory_limit(objects):
     node_is_seen_as(objects, sandboxes=11, inProgress=0)
 
 
+def add_fractional_cpu(objects):
+    """Add a Sandbox whose CPU is a JSON number with a fraction."""
+    sandboxes = a_home(objects, "fraction")
+    sandboxes.apply(placement=on(NODE), resources=SMALL["resources"] | {"cpu": 0.5})
+    sandboxes.has_phase("Running")
+
+
 def add_runtime_class(objects):
     """Add a cold Sandbox and a pool whose RuntimeClass has an overhead."""
     overhead = {"podFixed": {"cpu": "50m", "memory": "32Mi"}}
@@ -239,8 +246,9 @@ def record(folder):
             add_unbound_pods(objects)
             add_pod_that_was_unbound(objects)
             add_evictions(objects)
+            add_fractional_cpu(objects)
             reporter.process.send_signal(signal.SIGUSR1)
-            node_is_seen_as(objects, sandboxes=17, unconfirmed=0)
+            node_is_seen_as(objects, sandboxes=18, unconfirmed=0)
         finally:
             reporter.kill()
             operator.kill()

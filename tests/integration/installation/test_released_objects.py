@@ -230,6 +230,8 @@ def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting
             assert_unbound_pods_run_once_their_node_arrives(upgrade_cluster)
         if upgrade_cluster.objects.get("Namespace", "evicted"):
             assert_fifth_eviction_fails_the_sandbox(Sandboxes(upgrade_cluster.objects, "evicted"))
+        if upgrade_cluster.objects.get("Namespace", "fraction"):
+            assert_replacement_has_the_same_container(Sandboxes(upgrade_cluster.objects, "fraction"), "box")
     finally:
         program.kill()
 

@@ -1,34 +1,14 @@
 """Tests that every released interface still exists and accepts at least the input that it accepted before."""
 
-import json
-
 import pytest
 
 from tests.released.comparison import breaks
 from tests.released.surface import metric_lines, recorded, surface
 from tests.unit.control.telemetry.test_metrics import documented
 
-
-def without_cpu_in_its_rule(line):
-    rules = json.dumps(recorded()[line]["rules"])
-    return f"{line}: rules was {rules}, is {rules.replace('has(size.cpu) && ', '')}"
-
-
-REAL_NODES = [
-    {"key": "eks.amazonaws.com/compute-type", "operator": "NotIn", "values": ["fargate"]},
-    {"key": "type", "operator": "NotIn", "values": ["virtual-kubelet"]},
-]
-AFFINITY = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchExpressions": REAL_NODES}]}}
-
 # CORRECTIONS maps each intended change to a released interface, as the compatibility test prints it, to its reason.
 # An entry is allowed only for a changed default, or for a change that the test cannot classify as safe or breaking.
-CORRECTIONS = {
-    without_cpu_in_its_rule("crd Sandbox v1alpha1.spec"): "the admission policy makes that check",
-    without_cpu_in_its_rule("crd SandboxPool v1alpha1.spec.template.spec"): "the admission policy makes that check",
-    f"chart.reporter.kubelet.affinity.nodeAffinity: default was null, is {json.dumps(AFFINITY)}": (
-        "a reporter stayed Pending on each virtual node"
-    ),
-}
+CORRECTIONS = {}
 
 
 @pytest.fixture(scope="module")
