@@ -251,7 +251,7 @@ def test_shell_that_starts_late_in_a_warm_pod_runs_nothing_if_its_client_has_lef
         (tmp_path / "program").write_text(HELLO)
 
         assert process.wait(30) == 0
-        assert wrapper.preparation_in(process.stdout.read().encode())
+        assert wrapper.parse_preparation(process.stdout.read().encode())
     assert not (tmp_path / "ran").exists()
 
 
