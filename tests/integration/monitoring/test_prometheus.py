@@ -83,20 +83,27 @@ def test_metric_series_of_a_node_disappear_when_it_is_deleted(
 
 
 def test_sandbox_is_counted_once_in_the_start_time_histogram_and_once_in_the_lifetime_histogram(
-    node_group: NodeGroup, operator: OperatorProgram
+    node_group: NodeGroup, operator: OperatorProgram, objects: Objects
 ) -> None:
     def counted() -> tuple[float, ...]:
         text = operator.metrics()
         lived = value_of(text, "sandberth_lifetime_seconds_count", end="Deleted") or 0
         return value_of(text, "sandberth_start_seconds_count") or 0, lived
 
+    def operator_has_caught_up() -> bool:
+        running = [each for each in objects.list("Sandbox") if each.get("status", {}).get("phase") == "Running"]
+        return value_of(operator.metrics(), "sandberth_sandboxes", phase="Running") == len(running)
+
     node_group.add_node()
+    wait_for(operator_has_caught_up, what="the operator has seen the deletions of earlier tests")
     starts, lives = counted()
     node_group.apply("box")
     node_group.running("box")
+    wait_for(operator_has_caught_up, what="the operator has its own last write")
     node_group.delete("box")
 
-    wait_for(lambda: counted() == (starts + 1, lives + 1), what="the start time and the lifetime are observed")
+    expected = (starts + 1, lives + 1)
+    wait_for(lambda: counted() == expected, what=lambda: f"starts and lifetimes are {expected}, not {counted()}")
 
 
 def test_metrics_and_alert_rules_pass_the_promtool_checks(operator: OperatorProgram, tmp_path: Path) -> None:
