@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from sandberth.core.evenness import evenness
-from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.fleet import Fleet
 
 INTERVAL_SECONDS = 5.0
 MAX_SAMPLES = 361  # The dashboard's history keeps half an hour of samples, including the first and the last.
@@ -30,12 +30,12 @@ def spread_of(shares: Sequence[float]) -> Spread:
 
 def shares_of(fleet: Fleet) -> list[float]:
     """Return each schedulable node's reconciled CPU as a share of its allocatable CPU."""
-    return [_share_of(node) for node in fleet.nodes.values() if node.unschedulable_reason is None]
-
-
-def _share_of(node: Node) -> float:
-    reconciled_cpu = node.account.held_cpu + node.account.reported_only_cpu
-    return reconciled_cpu / node.facts.allocatable.cpu_millicores
+    shares = []
+    for node in fleet.nodes.values():
+        if node.unschedulable_reason is None:
+            reconciled_cpu = node.account.held_cpu + node.account.reported_only_cpu
+            shares.append(reconciled_cpu / node.facts.allocatable.cpu_millicores)
+    return shares
 
 
 class ImbalanceHistory:

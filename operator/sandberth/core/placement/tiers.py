@@ -100,7 +100,7 @@ def tier_of(node: Node, request: Request) -> int:
     """Return a number that has one digit for the degree of each drawback. The worst is the most significant."""
     tier = BEST_TIER
     for drawback in _DRAWBACKS:
-        degree = int(drawback.check(node, request))
+        degree = drawback.check(node, request)
         tier = tier * _DEGREE_COUNT + degree
     return tier
 
