@@ -43,7 +43,8 @@ class Attempt:
     answered: bool = False
     seen: bool = False
     ended: bool = False  # `ended` means that the Pod cache has seen the Pod end.
-    removed: bool = False  # `removed` means that the API server has answered the request to delete the Pod.
+    deleted: bool = False  # `deleted` means that the API server has answered the request to delete the Pod.
+    removed: bool = False  # `removed` means that the Pod is deleted, and no part of the optimistic load.
 
     @property
     def holds(self) -> bool:
@@ -188,7 +189,17 @@ class LedgerMachine(RuleBasedStateMachine):
         if attempt.holds:
             if attempt.answered and not attempt.removed:
                 self.model.shift(attempt.node_name, attempt.size, -1)
+            attempt.deleted = True
             attempt.removed = True
+
+    @rule(attempt_id=attempts, is_listed=st.booleans())
+    def node_reports_during_the_grace_period(self, attempt_id: str, is_listed: bool) -> None:
+        """A Pod runs, is deleted, and its node reports. Single steps would rarely get that far."""
+        self.server_decides(attempt_id, takes=True)
+        self.pod_is_observed(attempt_id, again=False)
+        self.create_is_answered(attempt_id)
+        self.delete_is_answered(attempt_id)
+        self.complete_report(self.model.attempts[attempt_id].node_name, [attempt_id] if is_listed else [])
 
     # --- Events from the Pod cache ---
 
@@ -226,6 +237,7 @@ class LedgerMachine(RuleBasedStateMachine):
             elif attempt.answered:
                 self.end(attempt, shifts=True)
             else:  # The Pod create is still unanswered, so the reservation remains.
+                attempt.deleted = attempt.ended and attempt.deleted
                 attempt.removed = attempt.ended and attempt.removed
                 attempt.ended = True
                 attempt.size = attempt.asked
@@ -282,7 +294,7 @@ class LedgerMachine(RuleBasedStateMachine):
         report = a_report(uid, self.sequences[uid], allocated=Resources(5, 7), sandboxes=dict.fromkeys(listed, LISTED))
         assert self.ledger.accept_report(report, NOW_S)
         assert not self.ledger.accept_report(report, NOW_S)
-        self.adopt(name, Resources(5, 7))
+        self.adopt(name, Resources(5, 7), counted=listed)
         tombs = self.model.listings[name]
         absences = self.model.absences[name]
         only = set()
@@ -311,7 +323,7 @@ class LedgerMachine(RuleBasedStateMachine):
             uid, self.sequences[uid], allocated=Resources(3, 3), sandboxes={"z.1": LISTED}, complete=False
         )
         if self.ledger.accept_report(report, NOW_S):
-            self.adopt(name, Resources(3, 3))
+            self.adopt(name, Resources(3, 3), counted=list(self.model.attempts))
 
     # --- Invariants that are checked after every step ---
 
@@ -394,9 +406,12 @@ class LedgerMachine(RuleBasedStateMachine):
             self.model.shift(attempt.node_name, attempt.size, -1)
         self.model.add_tombstone(attempt.attempt_id, attempt.node_name)
 
-    def adopt(self, name: str, allocated: Resources) -> None:
+    def adopt(self, name: str, allocated: Resources, counted: list[str]) -> None:
         self.model.totals[name] = allocated
         self.model.shifts[name].clear()
+        for attempt in self.model.attempts.values():
+            if attempt.deleted and attempt.node_name == name:
+                attempt.removed = attempt.attempt_id not in counted
 
 
 def requests_of(size: Resources) -> Requests:

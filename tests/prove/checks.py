@@ -10,11 +10,13 @@ I7: Once all events have arrived, the ledger equals the true state.
 I8: Reading the ledger does not change it.
 I9: I1 still holds after a restart of the operator.
 I10: Each attempt has one node.
+I11: Every add has its remove: a Pod that a report has counted leaves the optimistic load when it ends.
 
-I5, I6, I8 and I9 are checked by the moves of the schedule that they concern.
+I5, I6, I8, I9 and I11 are checked by the moves of the schedule that they concern.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import fields
 from typing import Any
 
@@ -22,6 +24,7 @@ from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.ledger import PLACEHOLDER_KEY_PREFIX, Ledger
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.resources import Resources
+from sandberth.kube.resources.pods import PodFacts
 from tests.prove.knowledge import ZOMBIE_AT, Knowledge
 from tests.prove.simulated_cluster import Pod, SimulatedCluster, total
 from tests.prove.simulated_operator import SandboxState, SimulatedOperator
@@ -127,6 +130,32 @@ def _where(pod: Pod, known: Knowledge) -> str:
     """Return the node on which a Pod must count: where it was last seen, or else the node it was created for."""
     shown = known.pods.get(pod.uid)
     return pod.aimed_at if shown is None else shown.node_name
+
+
+@contextmanager
+def checking_subtraction(operator: SimulatedOperator, pod_uid: str) -> Iterator[None]:
+    """Check that an event which ends this Pod subtracts it, if the node's last report has added it (I11)."""
+    known = operator.knowledge
+    pod = known.alive(pod_uid)
+    if pod is None or not _must_be_subtracted(operator, pod):
+        yield
+        return
+    account = operator.ledger.account(known.nodes[pod.node_name])
+    before = account.optimistic.delta_cpu
+    yield
+    subtracted = before - account.optimistic.delta_cpu
+    if known.alive(pod_uid) is None and subtracted < pod.nominal.cpu_millicores:
+        raise InvariantError("I11", f"{pod.attempt_id} has ended, and still counts as load on {pod.node_name}")
+
+
+def _must_be_subtracted(operator: SimulatedOperator, pod: PodFacts) -> bool:
+    known = operator.knowledge
+    node_uid = known.nodes.get(pod.node_name, "")
+    if pod.attempt_id not in known.to_subtract.get(node_uid, ()):
+        return False
+    # Optimistic accounting follows one Pod of each attempt, from the response to its create.
+    allocation = operator.ledger.attempt(pod.attempt_id)
+    return allocation is not None and allocation.pod_uid == pod.uid and not allocation.create_is_unanswered
 
 
 def check_sums(operator: SimulatedOperator) -> None:

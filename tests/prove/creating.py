@@ -6,6 +6,7 @@ from typing import TypeVar
 from sandberth.control.scheduling.attempt import Attempts
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.resources.pods import PodFacts
+from tests.prove.checks import checking_subtraction
 from tests.prove.simulated_cluster import SIZES, Machine, Pod, Request, SimulatedCluster
 from tests.prove.simulated_operator import SandboxState, SimulatedOperator
 
@@ -208,7 +209,8 @@ class Creating:
         if self.cursor < len(self.cluster.log):
             facts, deleted = self.cluster.log[self.cursor]
             self.cursor += 1
-            self.operator.pod_event(facts, deleted=deleted)
+            with checking_subtraction(self.operator, facts.uid):
+                self.operator.pod_event(facts, deleted=deleted)
 
     def drain_watch(self) -> None:
         while self.cursor < len(self.cluster.log):

@@ -40,6 +40,9 @@ class Knowledge:
         # `histories` holds the UIDs of the NodeCapacity objects from which the operator has accepted a node report.
         # Each such object has its own series of reports.
         self.histories: set[str] = set()
+        # `to_subtract` maps each Node UID to the live attempts that its newest report counts, and that the operator has
+        # not deleted since.
+        self.to_subtract: dict[str, set[str]] = {}
 
     # --- Node events ---
 
@@ -49,7 +52,7 @@ class Knowledge:
         if old == uid:
             return
         if old is not None:
-            for of_node in (self.ends, self.lists, self.newest):
+            for of_node in (self.ends, self.lists, self.newest, self.to_subtract):
                 of_node.pop(old, None)
         if uid is None:
             self.nodes.pop(name, None)
@@ -103,6 +106,11 @@ class Knowledge:
             del self.names[pod.name]
         self._add_tombstone(pod)
 
+    def deleted(self, attempt_id: str) -> None:
+        """Record the response to a delete."""
+        for attempt_ids in self.to_subtract.values():
+            attempt_ids.discard(attempt_id)
+
     def reserved(self, attempt_id: str, node_name: str) -> None:
         """Record that a create was sent and has no response yet."""
         if attempt_id not in self.ends[self.nodes[node_name]]:
@@ -150,10 +158,11 @@ class Knowledge:
         """Record an accepted report. `held` gives the node on which each attempt holds capacity now."""
         self.newest[report.node_uid] = (order, report)
         self.histories.add(report.history)
+        name = report.node_uid.rpartition(".")[0]
+        self.to_subtract[report.node_uid] = {each for each in report.sandboxes if held.get(each) == name}
         if not report.complete:
             return
         self.lists[report.node_uid] = dict(report.sandboxes)
-        name = report.node_uid.rpartition(".")[0]
         for attempt_id in report.sandboxes:
             self.overruled.discard((report.node_uid, attempt_id))
             if held.get(attempt_id, name) != name:

@@ -1,4 +1,4 @@
-"""Applies ten deliberately wrong rules and shows which check catches each: `python -m tests.prove.mutants`.
+"""Applies deliberately wrong rules and shows which check catches each: `python -m tests.prove.mutants`.
 
 Each wrong rule, or mutant, is a subclass, so no file is changed. A mutant counts as killed if one of its listed tests
 fails. The output also says how many random schedules it took to find the mutant, and which invariant broke.
@@ -71,6 +71,13 @@ class DeleteFrees(Ledger):
         allocation = self._attempts.get(attempt_id)
         if allocation is not None:
             self._free_with_tombstone(allocation)
+
+
+class SubtractsOnlyOnce(Ledger):
+    def delete_answered(self, attempt_id: str) -> None:
+        allocation = self._attempts.get(attempt_id)
+        if allocation is not None:
+            self._remove_optimistically(allocation)
 
 
 class TimeoutFrees(SimulatedOperator):
@@ -178,6 +185,11 @@ LEDGER = (
         "capacity freed by the response to a delete",
         DeleteFrees,
         (reports.test_optimistic_node_load_rises_once_on_pod_creation_and_falls_once_on_deletion,),
+    ),
+    Mutant(
+        "a deleted Pod that a report adds again is never subtracted",
+        SubtractsOnlyOnce,
+        (partial(reports.test_deleted_pod_leaves_no_load_whatever_is_reported_while_it_terminates, events="listed"),),
     ),
     Mutant("restart without rebuild", NoRebuild, (cases.restarted_operator_counts_existing_pods,)),
 )

@@ -264,6 +264,7 @@ class SimulatedOperator:
 
     def deleted(self, attempt_id: str) -> None:
         """Deliver the response to a delete, which may say that there was nothing to delete."""
+        self.knowledge.deleted(attempt_id)
         self.ledger.delete_answered(attempt_id)
 
     def stop(self, sandboxes: list[SandboxState]) -> None:

@@ -74,7 +74,8 @@ class Allocation:
     ended_on_other_node: bool = False
     # The Pod's resourceVersion at creation. If the Pod cache is newer than this and lacks the Pod, the Pod is gone.
     created_version: int = 0
-    optimistically_removed: bool = False
+    is_deleted: bool = False  # The API server has accepted this operator's request to delete the Pod.
+    optimistically_removed: bool = False  # The optimistic load no longer includes the Pod, so its end changes nothing.
     warm: bool = False  # A warm Pod belongs to a pool, and no Sandbox has claimed it.
     by_extender: bool = False  # The Pod belongs to the scheduler that asks the extender.
     # `usage.py` estimates the Pod's memory use from the remaining fields.
@@ -109,7 +110,7 @@ class Allocation:
 
     @property
     def counts_optimistically(self) -> bool:
-        """Return whether optimistic accounting counts the Pod, which it does from its creation to its deletion."""
+        """Return whether optimistic accounting counts the Pod, and so must subtract it when it ends."""
         return self.attempt_id is not None and not self.create_is_unanswered and not self.optimistically_removed
 
 
@@ -409,6 +410,11 @@ class Account:
         self.optimistic.delta_cpu = 0
         self.optimistic.delta_memory = 0
         self.last_report.score = replace(self.score)
+        for allocation in self.allocations.values():
+            if allocation.is_deleted:
+                # A report that counts a terminating Pod adds it again. An incomplete one counts more than it lists.
+                is_counted = allocation.attempt_id in report.sandboxes or not report.complete
+                allocation.optimistically_removed = not is_counted
 
     def rebuilt_optimistic_sums(self) -> OptimisticSums:
         """Return the optimistic sums, with the delta derived by comparing the node's Pods with its last report.

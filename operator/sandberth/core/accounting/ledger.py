@@ -170,9 +170,13 @@ class Ledger:
         self._finish_create(allocation, created_by_us=True)
 
     def delete_answered(self, attempt_id: str) -> None:
-        """Stop counting a Pod as load once its deletion is accepted. The Pod holds its capacity until it is gone."""
+        """Stop counting a Pod as load once its deletion is accepted. The Pod holds its capacity until it is gone.
+
+        If a later report still counts the Pod, it is load again until it ends.
+        """
         allocation = self._attempts.get(attempt_id)
         if allocation is not None:
+            allocation.is_deleted = True
             self._remove_optimistically(allocation)
 
     def pod_observed(self, pod: PodAllocation) -> None:

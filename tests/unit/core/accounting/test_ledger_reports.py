@@ -252,6 +252,30 @@ def test_optimistic_node_load_rises_once_on_pod_creation_and_falls_once_on_delet
     assert held(ledger) == ZERO
 
 
+@pytest.mark.parametrize(
+    "events",
+    ["listed", "listed listed", "omitted", "listed omitted", "omitted listed", "incomplete", "listed deleted"],
+)
+def test_deleted_pod_leaves_no_load_whatever_is_reported_while_it_terminates(ledger: Ledger, events: str) -> None:
+    ledger.pod_observed(a_pod())
+    report(ledger, 1, "other.1", X)
+    ledger.delete_answered(X)
+
+    for sequence, event in enumerate(events.split(), 2):
+        match event:
+            case "listed":
+                report(ledger, sequence, "other.1", X)
+            case "omitted":
+                report(ledger, sequence, "other.1")
+            case "incomplete":
+                ledger.accept_report(a_report(NODE, sequence, allocated=SIZE + SIZE, complete=False), NOW_S)
+            case "deleted":
+                ledger.delete_answered(X)
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    assert optimistic(ledger) == SIZE, "only the other sandbox is left"
+
+
 @pytest.mark.parametrize("end", ["ended", "passed", "deleted"])
 def test_pod_is_subtracted_from_the_optimistic_load_estimate_regardless_of_how_it_ends(
     ledger: Ledger, end: str
