@@ -14,11 +14,13 @@ import pytest
 
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Constraints
+from sandberth.core.nodes.images import ImageUse, Presence
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import Sampler
-from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size, hold, some_requirements
+from sandberth.core.resources import Requests
+from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, hold, some_requirements
 from tests.placing import place
 from tests.unit.fake_api import Harness
 
@@ -111,6 +113,24 @@ def test_speed_of_placing_one_sandbox_on_idle_or_busy_nodes(benchmark, node_coun
         fleet.accept_report(a_report(uid, 3, used=a_size(used_cpu)), NOW_S)
 
     benchmark(place_and_release, fleet, some_requirements(divides_cpu=True), Random(0), parameters_of(Sampler.UNIFORM))
+
+
+@pytest.mark.parametrize("guess", ["none", "report", "size", "disk"])
+@pytest.mark.parametrize("target_load_percent", [0, 75])
+def test_speed_of_placing_100_sandboxes_with_a_guess_against_1000_nodes(benchmark, target_load_percent, guess):
+    fleet = a_loaded_fleet(1_000, labelled=0)
+    images = dict.fromkeys(map(str, range(26)), 12 * 10**8 if guess == "disk" else 10**8)
+    for node in fleet.nodes.values():
+        fleet.images.set_listed(node.facts.name, images)
+        fleet.images.add_pod(ImageUse(node.facts.name, tuple(images), Presence.PRESENT))
+        if guess == "report":
+            fleet.accept_report(a_report(node.facts.uid, 3), NOW_S)
+    requests = Requests(250, GIB, ephemeral_storage_bytes=1, memory_burst_bytes=40 * GIB if guess == "size" else GIB)
+    requirements = replace(some_requirements(requests=requests), images=("0",))
+    parameters = replace(parameters_of(Sampler.UNIFORM), target_load_percent=target_load_percent)
+    rng = Random(0)
+
+    benchmark(lambda: [place_and_release(fleet, requirements, rng, parameters) for _ in range(100)])
 
 
 @pytest.mark.parametrize("waiting", [0, 1_000])

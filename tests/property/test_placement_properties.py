@@ -4,7 +4,7 @@ from collections import Counter
 from itertools import islice
 from random import Random
 
-from hypothesis import given, settings
+from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
@@ -117,14 +117,14 @@ def test_chosen_node_fits_and_has_the_lowest_score_of_the_sampled_nodes(
             if node.account.report.used.cpu_millicores * 10 < 9 * node.facts.allocatable.cpu_millicores
         ]
         eligible = idle or eligible
-    large = [node for node in eligible if node.facts.allocatable.cpu_millicores >= requirements.nominal.cpu_millicores]
-    eligible = large or eligible
     line = needed_nodes(fleet, requirements, parameters, NOW_S)
     needed = [node for node in eligible if not line.is_spare(node)]
     eligible = needed or [node for node in line.spare_nodes() if node in eligible][:1]
 
     decision = choose(fleet, requirements, parameters=parameters, rng=Random(seed), now_s=NOW_S)
 
+    any_is_small = any(each.facts.allocatable.cpu_millicores < requirements.nominal.cpu_millicores for each in eligible)
+    assume(not (any_is_small and line.has_spare))  # The Sandbox may then spill to a node outside the sample.
     wanted = len(eligible) if parameters.sample_size is None else min(parameters.sample_size, len(eligible))
     assert decision.compared == len({id(candidate.node) for candidate in decision.candidates}) == wanted
     assert (decision.chosen is None) == (not eligible)
@@ -133,7 +133,9 @@ def test_chosen_node_fits_and_has_the_lowest_score_of_the_sampled_nodes(
         return
     assert shortage(decision.chosen.node, requirements, parameters.overcommit_percent) is None
     assert decision.chosen.score == min(candidate.score for candidate in decision.candidates)
-    if parameters.sample_size is None:
+    for candidate in decision.candidates:
+        assert candidate.load == naive_score(candidate.node, requirements, parameters)
+    if parameters.sample_size is None and not any_is_small:
         assert decision.chosen.score == min(naive_score(node, requirements, parameters) for node in eligible)
 
 
@@ -226,11 +228,10 @@ class FleetMachine(RuleBasedStateMachine):
     @rule(k=st.one_of(st.none(), st.integers(1, 2)), sampler=st.sampled_from(Sampler), number=st.integers(0, 10**9))
     def place(self, k: int | None, sampler: Sampler, number: int) -> None:
         requirements = Requirements(Resources(1, 1), Requests(1, 1))
-        fresh = {
+        eligible = {
             uid
             for uid, node in self.fleet.nodes.items()
             if rejection(node, requirements, frozenset(), Parameters(), NOW_S) is None
-            and not node.account.report_expired(self.now_s)
         }
 
         parameters = Parameters(sample_size=k, sampler=sampler)
@@ -239,11 +240,9 @@ class FleetMachine(RuleBasedStateMachine):
         if decision.chosen is None:
             assert sum(decision.rejected.values()) == len(self.fleet.nodes)
         else:
-            assert decision.fallback == (not fresh)
-            assert decision.fallback or decision.chosen.node.facts.uid in fresh
+            assert decision.fallback == decision.chosen.node.account.report_expired(self.now_s)
             assert len({id(candidate.node) for candidate in decision.candidates}) == decision.compared
-            if decision.fallback is False:
-                assert decision.compared == (len(fresh) if k is None else min(k, len(fresh)))
+            assert decision.compared == (len(eligible) if k is None else min(k, len(eligible)))
 
     @rule(number=st.integers(0, 10**9))
     def deal_all(self, number: int) -> None:

@@ -129,27 +129,26 @@ def test_accounted_cpu_of_a_node_depends_on_the_accounting_mode(
     assert reconciled == ["6500m", "7500m"]
 
 
-def test_node_without_a_fresh_report_is_chosen_only_if_no_other_node_fits(
+def test_node_without_a_fresh_report_is_spared_only_while_the_other_is_lightly_loaded(
     node_group: NodeGroup, reporter: ManualReporter, flags: Flags
 ) -> None:
     flags(best_of_k_sample_size="all")
-    fresh = node_group.add_node(memory="4Gi")
-    reporter.report(fresh, 1, 1, "15")
-    sandboxes = [f"box-{number}" for number in range(4)]
-    node_group.apply(sandboxes[0])
-    # Wait until one Sandbox runs, to be sure that the operator knows the first node before a second is added.
-    node_group.running(sandboxes[0])
-    silent = node_group.add_node(memory="4Gi")
+    fresh = node_group.add_node()
+    silent = node_group.add_node()
+    # A Sandbox runs on the second node, to be sure that the operator knows both.
+    node_group.apply("first", placement={"preferredNode": silent})
+    node_group.running("first")
 
-    for box in sandboxes[1:]:
-        node_group.apply(box)
-    node_group.running(*sandboxes)
-    node_group.apply("last")
-    last = node_group.running("last")
+    reporter.report(fresh, 1, 1, "2")
+    node_group.apply("light")
+    light = node_group.running("light")
+    reporter.report(fresh, 1, 2, "15")
+    node_group.apply("heavy")
+    heavy = node_group.running("heavy")
 
-    assert {node_group.status(box)["nodeName"] for box in sandboxes} == {fresh}
-    assert last["nodeName"] == silent
-    assert "it has no fresh report, and no node that has one was eligible" in condition(last, "Placed")["message"]
+    assert (light["nodeName"], heavy["nodeName"]) == (fresh, silent)
+    assert f"the score of {silent} includes a penalty" in condition(light, "Placed")["message"]
+    assert "it has no fresh report" in condition(heavy, "Placed")["message"]
 
 
 def test_stale_allocation_is_left_out_of_the_score_until_a_new_one_arrives(

@@ -102,7 +102,7 @@ def usage_in_the_score(cluster: ClusterDriver, placement: Object, node: str) -> 
 
 
 @pytest.mark.soak
-def test_placement_avoids_a_node_that_stops_reporting_and_keeps_its_last_usage(
+def test_placement_penalizes_a_node_that_stops_reporting_and_keeps_its_last_usage(
     cluster: ClusterDriver, namespace: str, flags: FlagsMap, worker: str
 ) -> None:
     (other,) = set(cluster.workers) - {worker}
@@ -125,10 +125,10 @@ def test_placement_avoids_a_node_that_stops_reporting_and_keeps_its_last_usage(
     signal_processes(cluster, reporter_on(cluster, worker), "STOP")
     try:
         cluster.wait(lambda: condition(cluster, worker, "Fresh") == ("False", "Stale"), "a stale report", 120)
-        silent = place(cluster, namespace)["placement"]
+        silent = place(cluster, namespace)
         paused_at = report_of(cluster, worker).version
         cluster.wait(lambda: condition(cluster, worker, "Schedulable") == ("True", "Stale"), "a fallback node", 120)
-        stale = [place(cluster, namespace)["placement"] for _ in range(3)]
+        stale = place(cluster, namespace)
         wait_for_correct_totals(cluster)
         assert report_of(cluster, worker).version == paused_at
         cluster.kubectl("cordon", other)
@@ -145,10 +145,9 @@ def test_placement_avoids_a_node_that_stops_reporting_and_keeps_its_last_usage(
 
     assert fresh["nodeName"] == worker
     assert (usage_in_the_score(cluster, fresh["placement"], worker) or 0) >= 100
-    assert silent["node"] == other
     assert usage_in_the_score(cluster, last_resort["placement"], worker) >= 100
-    assert [placement["node"] for placement in stale] == [other] * 3
-    assert {each["node"] for placement in stale for each in placement["candidates"]} == {other}
+    for status in (silent, stale):
+        assert f"the score of {worker} includes a penalty" in str(status["conditions"])
     assert last_resort["nodeName"] == worker
     placed = next(each for each in last_resort["conditions"] if each["type"] == "Placed")
     assert "it has no fresh report" in placed["message"]

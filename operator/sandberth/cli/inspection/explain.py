@@ -19,9 +19,12 @@ from sandberth.core.wording import counted
 from sandberth.kube import names
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
     from sandberth.cli.inspection.analysis.explanation import Explanation, MemoryUse, Now
     from sandberth.cli.inspection.analysis.podexplanation import PodExplanation
+    from sandberth.core.placement.score import ScoredNode
     from sandberth.kube.api.client import Client
     from sandberth.kube.resources.sandbox import Decision
 
@@ -220,17 +223,20 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
             _row(label, c.score, format_cpu(c.accounted_cpu), c.in_progress, c.report_age_seconds)
             for label, c in zip(labels, shown, strict=True)
         ]
+        columns: tuple[Column, ...] = _CANDIDATES
         if snapshot.parameters.memory_score:
+            columns += _TERMS
             rows = [(*row, f"{c.cpu_term:.4f}", f"{c.memory_term:.4f}") for row, c in zip(rows, shown, strict=True)]
-        print_table((*_CANDIDATES, *_TERMS)[: len(rows[0])], rows)
+        if any(c.penalty for c in shown):
+            columns += (Column("PENALTY", is_number=True),)
+            rows = [(*row, f"{c.penalty:.4f}") for row, c in zip(rows, shown, strict=True)]
+        print_table(columns, rows)
     if len(now.candidates) > len(shown):
         typer.echo(f"  ... and {len(now.candidates) - len(shown)} more (--output wide)")
     if now.spare:
         target = snapshot.parameters.target_load_percent
         typer.echo(f"  {len(now.spare)} spare at the target load of {target}%: used only if no other node can serve")
-    if now.short_of_disk:
-        nodes = counted(len(now.short_of_disk), "node")
-        typer.echo(f"  {nodes} used last, such as {now.short_of_disk[0]}: the disk may be too small for the images")
+    _print_guesses(now.candidates)
     if now.by_image is not None:
         node, choice = now.by_image
         typer.echo(printable(f"  {node} would come first, because it {choice.reason} {choice.image}"))
@@ -246,6 +252,18 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
         )
     if now.by_scheduler:
         typer.echo(f"\nkube-scheduler binds its Pod and makes the final decision: {', '.join(now.by_scheduler)}")
+
+
+def _print_guesses(candidates: "Iterable[ScoredNode]") -> None:
+    """Print one line for all nodes with the same guesses, which may be too far down to be in the table."""
+    groups: dict[tuple[bool, tuple[str, ...]], list[ScoredNode]] = {}
+    for each in candidates:
+        if each.guesses:
+            groups.setdefault((each.penalty > 0, each.guesses), []).append(each)
+    for first, *others in groups.values():
+        who = first.node.facts.name + (f" (like {len(others)} more)" if others else "")
+        penalty = f" has a penalty of {first.penalty:.4f}" if first.penalty else ""
+        typer.echo(printable(f"  {who}{penalty}: {', and '.join(first.guesses)}"))
 
 
 def _document(answer: "Explanation") -> dict[str, Any]:
@@ -284,6 +302,8 @@ def _now_entry(now: "Now") -> dict[str, Any]:
                 "score": round(each.score, 6),
                 "cpuTerm": round(each.cpu_term, 6),
                 "memoryTerm": round(each.memory_term, 6),
+                "penalty": round(each.penalty, 6),
+                "guesses": list(each.guesses),
                 "accounted": format_cpu(each.accounted_cpu),
                 "inProgress": each.in_progress,
                 "spare": each.node.facts.name in now.spare,

@@ -64,17 +64,30 @@ def placed_message(
         parts.append(f"the preferred node {requirements.preferred_node} was not eligible: {why}")
     if choice.spare:
         parts.append("it is a spare node, because none of the nodes that the target load needs could serve")
-    if choice.fallback:
-        parts.append("it has no fresh report, and no node that has one was eligible")
+    if choice.fallback and not chosen.guesses:
+        parts.append("it has no fresh report")
     if left_to_scheduler:
         parts.append(f"bound by kube-scheduler: {', '.join(left_to_scheduler)}")
     if not choice.preferred:
-        if avoided := requirements.constraints.avoided_taints(chosen.node.facts):
-            parts.append(f"it has the taint {avoided[0].key}:PreferNoSchedule, and no node without one was eligible")
-        parts.extend(choice.drawbacks)
+        parts.extend(choice.last_resorts)
+    parts.extend(_guess_messages(chosen, choice))
     if ignored:
         parts.append(f"not scored: {', '.join(ignored)}")
     return "; ".join(parts)
+
+
+def _guess_messages(chosen: ScoredNode, choice: NodeChoice) -> list[str]:
+    """Say what was guessed about the chosen node, and name the best node that has a penalty."""
+    messages = [] if chosen.penalty else list(chosen.guesses)
+    penalized = next((each for each in choice.candidates if each.penalty), None)
+    if penalized is not None:
+        messages.append(_penalty_message(penalized))
+    return messages
+
+
+def _penalty_message(scored: ScoredNode) -> str:
+    reasons = " and ".join(scored.guesses)
+    return f"the score of {scored.node.facts.name} includes a penalty of {scored.penalty:.4f}, because {reasons}"
 
 
 def _missed_preferred_node(choice: NodeChoice) -> bool:
@@ -90,7 +103,9 @@ def _main_reason(chosen: ScoredNode, choice: NodeChoice, parameters: Parameters)
         scores = f"score {chosen.score:.4f} against {other.score:.4f}, {parameters.mode} mode"
         return f"{name} {choice.by_image.reason}, which decided against {other.node.facts.name}: {scores}"
     tied = [candidate for candidate in choice.candidates if candidate.score == chosen.score]
-    how = "lowest load" if len(tied) == 1 else f"lowest load (tied with {len(tied) - 1} more)"
+    how = "lowest score" if any(each.penalty for each in choice.candidates) else "lowest load"
+    if len(tied) > 1:
+        how += f" (tied with {len(tied) - 1} more)"
     return f"{name} has the {how} of {choice.compared} compared: score {chosen.score:.4f}, {parameters.mode} mode"
 
 

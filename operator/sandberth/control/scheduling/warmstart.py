@@ -10,9 +10,10 @@ from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import admits_claim
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.lastresorts import last_resorts
 from sandberth.core.placement.pressure import exceeds_ceiling
-from sandberth.core.placement.request import Offer
-from sandberth.core.placement.tiers import BEST_TIER, tier_of
+from sandberth.core.placement.request import Offer, Request
+from sandberth.core.placement.score import ScoredNode, best_first
 from sandberth.kube.defaults import IDLE_COMMANDS
 from sandberth.kube.names import MissReason, Network
 from sandberth.kube.podbuilding.building import pod_metadata
@@ -152,8 +153,10 @@ def _find_in(
     if choice.chosen is None:
         return Miss(cached, MissReason.NO_READY_POD, _no_ready_pod_detail(state, ready_by_node, requirements, now_s))
     node = choice.chosen.node
-    if preferred is None and _is_cold_start_better(state, tier_of(node, request), requirements, excluded):
-        return Miss(cached, MissReason.NO_READY_POD, "Pods were ready only on nodes that are used as a last resort")
+    if preferred is None and _is_cold_start_better(choice.chosen, request, state.request(requirements, excluded)):
+        return Miss(
+            cached, MissReason.NO_READY_POD, "Pods were ready only on nodes that are a last resort or have a penalty"
+        )
     network = state.networks.network_for(sandbox)
     oldest = min(ready_by_node[node.facts.name].values(), key=slot_of)
     return Hit(cached, oldest, choice, node, shape.digest, network)
@@ -179,13 +182,21 @@ def _no_ready_pod_detail(state: State, node_names: Iterable[str], requirements: 
     return detail
 
 
-def _is_cold_start_better(state: State, warm_tier: int, requirements: Requirements, excluded: frozenset[str]) -> bool:
-    """Return whether a new Pod would get a node of a better tier than the warm Pod's."""
-    if warm_tier == BEST_TIER:
+def _is_cold_start_better(warm: ScoredNode, warm_request: Request, cold_request: Request) -> bool:
+    """Return whether the warm Pod's node loses to that of a new Pod, as a last resort or with a penalty."""
+    warm_last_resorts = last_resorts(warm.node, warm_request)
+    if not any(warm_last_resorts) and not warm.severity:
         return False
-    request = state.request(requirements, excluded)
-    chosen = choose(request).chosen
-    return chosen is not None and tier_of(chosen.node, request) < warm_tier
+    cold = choose(cold_request).chosen
+    if cold is None:
+        return False
+    cold_last_resorts = last_resorts(cold.node, cold_request)
+    if cold_last_resorts != warm_last_resorts:
+        return cold_last_resorts < warm_last_resorts
+    if cold.severity >= warm.severity:
+        return False
+    winner = best_first([warm.node, cold.node], warm_request)[0]
+    return winner.node is not warm.node
 
 
 def _has_pod(state: State, cached: CachedPool, shape: Shape) -> bool:

@@ -208,7 +208,6 @@ class Measurement(NamedTuple):
     fresh_until_s: float = -inf  # After this time, nodes with a fresh measurement are preferred.
     counts_until_s: float = -inf  # After this time, estimates ignore the measurement.
     active_cpu: int = 0  # What the node held then, without warm Pods.
-    cpu_share: float = 0.0  # How much of their CPU size the Sandboxes of all nodes use.
     sandbox_memory: Mapping[str, int] = MappingProxyType({})  # By attempt ID.
     other_memory: int = 0  # The used memory that belongs to no sandbox.
     shares: Shares = Shares()  # How much of their reserved memory the Sandboxes of each namespace use.

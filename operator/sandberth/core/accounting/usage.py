@@ -88,7 +88,6 @@ class Usage:
             fresh_until_s=fresh_until_s,
             counts_until_s=max(fresh_until_s, now_s + MEASUREMENT_TTL_SECONDS),
             active_cpu=_held_cpu_at(report, account) - account.score.warm_cpu,
-            cpu_share=self.cpu.value(default=0.0),
             sandbox_memory=by_sandbox,
             other_memory=report.used.memory_bytes - sum(by_sandbox.values()),
             shares=self.memory,

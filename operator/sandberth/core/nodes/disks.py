@@ -8,10 +8,20 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from math import inf
 
+from sandberth.core.nodes.facts import NodeFacts
+
 # containerd lists an image's compressed size, and keeps both those layers and their unpacked files.
 UNPACKING_FACTOR = 3
+MAX_OVERESTIMATE = 1.5  # An image that does not compress at all takes only twice its listed size.
+_USABLE_SHARE = 0.85  # By default a kubelet evicts Pods once less than 15 % of the disk's capacity is free.
 _MAX_EXAMPLES_PER_NAMESPACE = 32
 _MAX_NAMESPACES = 4096
+
+
+def usable_disk_bytes(facts: NodeFacts) -> float:
+    """A disk of unknown size counts as infinite."""
+    capacity = facts.disk_bytes or facts.allocatable.ephemeral_storage_bytes or inf
+    return _USABLE_SHARE * capacity
 
 
 @dataclass(slots=True)
@@ -19,6 +29,9 @@ class _Use:
     namespace: str
     pods: int = 0
     expected_until_s: float = -inf  # The node was chosen for a Pod that has yet to appear.
+
+    def counts(self, now_s: float) -> bool:
+        return self.pods > 0 or now_s < self.expected_until_s
 
 
 class ImageDisks:
@@ -31,6 +44,17 @@ class ImageDisks:
         self._examples: dict[str, dict[str, int]] = {}
         self._mean_bytes: dict[str, int] = {}
 
+    def largest_bytes(self, images: Iterable[str]) -> int:
+        """Return what the largest of these images takes, as far as Nodes list them."""
+        largest = 0
+        for image in images:
+            largest = max(largest, self._bytes.get(image, 0))
+        return largest
+
+    def are_in_use(self, node_name: str, images: Iterable[str], now_s: float) -> bool:
+        uses = self._uses.get(node_name, {})
+        return all(image in uses and uses[image].counts(now_s) for image in images)
+
     def bytes_with(self, node_name: str, images: Iterable[str], namespace: str, now_s: float) -> int:
         """Return what a node's images take once it also has these."""
         if not self._bytes and not self._mean_bytes:
@@ -38,7 +62,7 @@ class ImageDisks:
         uses = self._uses.get(node_name, {})
         namespace_by_image: dict[str, str] = {}
         for image, use in uses.items():
-            if use.pods or now_s < use.expected_until_s:  # A Pod uses the image, or soon will.
+            if use.pods or use.counts(now_s):  # The first test saves a call for most images.
                 namespace_by_image[image] = use.namespace
         for image in images:
             namespace_by_image.setdefault(image, namespace)
@@ -83,7 +107,7 @@ class ImageDisks:
 
     def _drop_unused(self, node_name: str, now_s: float) -> None:
         uses = self._uses.pop(node_name, {})
-        kept = {image: use for image, use in uses.items() if use.pods or now_s < use.expected_until_s}
+        kept = {image: use for image, use in uses.items() if use.counts(now_s)}
         if kept:
             self._uses[node_name] = kept
 

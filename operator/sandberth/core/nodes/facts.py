@@ -37,6 +37,7 @@ class NodeFacts:
     allocatable: Allocatable
     created_at: str = ""  # The API server's timestamp, which sorts as text.
     deleting: bool = False
+    disk_bytes: int = 0  # Its capacity of ephemeral storage, which can be twice what is allocatable.
 
     @property
     def is_leaving(self) -> bool:

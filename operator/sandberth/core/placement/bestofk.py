@@ -4,9 +4,11 @@ The algorithm is E2B's (e2b-dev/infra, placement_best_of_K). Sandboxes, pools, t
 simulator all use `choose`, and differ only in their `Request`. The rules of each stage have a file of their own:
 
     filter    eligibility.py   Does the node match, and has it room?
-    sample    tiers.py         Does it have a drawback, such as a busy CPU, that puts it in a worse tier?
+    sample    lastresorts.py   Is it a last resort, for example because its CPU is busy?
               spare.py         Is it spare, and so should run empty?
     score     score.py         How full would it be?
+              guesses.py       Does it get a penalty, for example because its report is old?
+              spilling.py      If it seems too small, is a spare one larger?
               locality.py      Does a slightly fuller one have the image?
 """
 
@@ -17,24 +19,22 @@ from typing import NamedTuple
 
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.images import Presence
-from sandberth.core.placement.candidates import Candidates
+from sandberth.core.placement.candidates import MAX_NODES_SEARCHED, Candidates
 from sandberth.core.placement.choice import MAX_RECORDED_CANDIDATES, ImageChoice, NodeChoice
 from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.lastresorts import last_resort_messages, last_resorts
 from sandberth.core.placement.locality import prefer_image
 from sandberth.core.placement.request import Request
 from sandberth.core.placement.sampling import Sampler
 from sandberth.core.placement.score import ScoredNode, best_first
 from sandberth.core.placement.spare import count_towards_target
-from sandberth.core.placement.tiers import BEST_TIER, drawbacks_of, tier_of
-
-# The search for a better tier ends after this many eligible nodes, which is also kube-scheduler's minimum.
-MAX_NODES_SEARCHED = 100
+from sandberth.core.placement.spilling import spill
 
 
 class _Rank(NamedTuple):
     """Orders nodes before they are scored. The lowest rank wins, and only nodes of equal rank are compared by score."""
 
-    tier: int
+    last_resorts: tuple[bool, ...]
     spare_rank: int  # 0 for all needed nodes. Each spare node has its own, so they fill one after the other.
 
 
@@ -50,6 +50,7 @@ def choose(request: Request) -> NodeChoice:
     # 3. Score them.
     scored = best_first(sample, request)
     _remember_runner_up(scored, request)
+    scored = spill(scored, candidates, request)
     scored, by_image = prefer_image(scored, candidates, request)
 
     return _build_choice(scored, by_image, candidates, request)
@@ -78,17 +79,20 @@ def expect_pod(request: Request, node: Node) -> Presence:
 def rank_all(request: Request) -> tuple[tuple[ScoredNode, ...], dict[Rejection, list[Node]]]:
     """Return all eligible nodes in the order in which `choose` prefers them, and the others by their rejection."""
     candidates = Candidates(request)
-    eligible: list[Node] = []
+    nodes_by_rank: dict[_Rank, list[Node]] = defaultdict(list)
     rejected: dict[Rejection, list[Node]] = {}
     for node in request.fleet.nodes.values():
         why = request.rejection(node)
         if why is None:
-            eligible.append(node)
+            nodes_by_rank[_rank(node, candidates, request)].append(node)
         else:
             rejected.setdefault(why, []).append(node)
-    scored = best_first(eligible, request)
-    # The sort is stable, so nodes of equal rank stay in order of score.
-    scored.sort(key=lambda each: _rank(each.node, candidates, request))
+    scored: list[ScoredNode] = []
+    for rank in sorted(nodes_by_rank):
+        scored += best_first(nodes_by_rank[rank], request)
+    if scored:
+        first = spill(scored, candidates, request)[0]
+        scored.sort(key=lambda each: each.node is not first.node)
     return tuple(scored), rejected
 
 
@@ -98,34 +102,38 @@ def _sample(candidates: Candidates, request: Request) -> list[Node]:
     for group in candidates.groups():
         for node, rank in _search(group, candidates, request):
             nodes_by_rank[rank].append(node)
-        # The next group is worth searching only if it could have a better tier.
-        if any(rank.tier == BEST_TIER for rank in nodes_by_rank):
+        # The next group is worth searching only if each node so far is a last resort.
+        if nodes_by_rank and not any(min(nodes_by_rank).last_resorts):
             break
     if not nodes_by_rank:
         return []
     best_nodes = nodes_by_rank[min(nodes_by_rank)]
-    return best_nodes[: request.parameters.sample_size]
+    k = request.parameters.sample_size
+    if k is None or len(best_nodes) <= k:
+        return best_nodes
+    # A search through all nodes uses up a whole deck, so the next one would begin with the same nodes again.
+    return request.rng.sample(best_nodes, k)
 
 
 def _search(group: Iterable[Node], candidates: Candidates, request: Request) -> Iterator[tuple[Node, _Rank]]:
     """Yield a group's nodes with their ranks, and stop once the sample is complete or the search reaches its limit."""
     k = request.parameters.sample_size
     limit = None if k is None else max(k, MAX_NODES_SEARCHED)
-    found_in_best_tier = 0
+    found = 0
     for node in islice(group, limit):
         rank = _rank(node, candidates, request)
         yield node, rank
-        if rank.tier != BEST_TIER:
+        if any(rank.last_resorts):
             continue
         if rank.spare_rank > 0:
             return  # One spare node is a complete sample, because all later ones have a worse rank.
-        found_in_best_tier += 1
-        if found_in_best_tier == k:
+        found += 1
+        if found == k:
             return
 
 
 def _rank(node: Node, candidates: Candidates, request: Request) -> _Rank:
-    return _Rank(tier_of(node, request), candidates.needed.spare_rank(node))
+    return _Rank(last_resorts(node, request), candidates.needed.spare_rank(node))
 
 
 def _with_newest_needed_node(sample: list[Node], candidates: Candidates, request: Request) -> list[Node]:
@@ -171,7 +179,7 @@ def _build_choice(
         fallback=best.node.account.report_expired(request.now_s),
         preferred=got_preferred,
         preferred_rejection=candidates.preferred_rejection,
-        drawbacks=drawbacks_of(best.node, request),
+        last_resorts=last_resort_messages(best.node, request),
         by_image=by_image,
         spare=not candidates.preferred_is_eligible and candidates.needed.is_spare(best.node),
     )

@@ -8,6 +8,9 @@ from sandberth.core.placement.request import Offer, Request
 from sandberth.core.placement.sampling import Sampler
 from sandberth.core.placement.spare import needed_nodes
 
+# A search for a better node ends after this many, which is also kube-scheduler's minimum.
+MAX_NODES_SEARCHED = 100
+
 
 class Candidates:
     def __init__(self, request: Request) -> None:

@@ -33,6 +33,6 @@ class NodeChoice(NamedTuple):
     fallback: bool = False
     preferred: bool | None = None  # Whether the Sandbox got its preferred node, if it has one.
     preferred_rejection: Rejection | None = None
-    drawbacks: tuple[str, ...] = ()  # Messages that say why the chosen node is a bad bet.
+    last_resorts: tuple[str, ...] = ()  # Messages that say why any other node would have been better.
     by_image: ImageChoice | None = None
     spare: bool = False

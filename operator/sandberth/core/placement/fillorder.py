@@ -6,7 +6,7 @@ first and another out of CPU. So rooms and loads are each converted to one numbe
 """
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import accumulate
 from operator import truediv
 from typing import Generic, NamedTuple, TypeVar
@@ -46,6 +46,8 @@ class FillOrder(Generic[N]):
         self, nodes: Sequence[N], rooms: Iterable[Load], load: Load, unit: Load, *, fleet_size: int, now_s: float
     ) -> None:
         self.nodes = nodes
+        # The searches of `spilling.py` that found no better node. They are not repeated while this order is reused.
+        self.futile_searches: set[Hashable] = set()
         self._positions = {node: position for position, node in enumerate(nodes)}
         self._load = load
         self._unit = [max(amount, 1) for amount in unit]

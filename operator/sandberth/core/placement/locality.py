@@ -12,9 +12,10 @@ from sandberth.core.nodes.images import Images, Presence
 from sandberth.core.placement.candidates import Candidates
 from sandberth.core.placement.choice import ImageChoice
 from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.guesses import guesses_about
+from sandberth.core.placement.lastresorts import last_resorts
 from sandberth.core.placement.request import Request
-from sandberth.core.placement.score import ScoredNode, best_first, score_without
-from sandberth.core.placement.tiers import tier_of
+from sandberth.core.placement.score import ScoredNode, best_first, load_with
 
 SANDBOXES_IF_PRESENT = 8
 # A node that is still pulling the image is preferred only if its extra load is at most that of this many Sandboxes.
@@ -53,35 +54,42 @@ def prefer_image(
 
     index = request.fleet.images
     for search in searches(index, request.requirements.images, best.node.facts.name, request.now_s):
-        found = _find_nodes(search, tier_of(best.node, request), candidates, request)
+        found = _find_nodes(search, best, candidates, request)
         with_image = best_first(islice(found, request.parameters.sample_size), request)
         if not with_image:
             continue
         challenger = with_image[0]
-        if _discounted_score(challenger, search, request) < best.score:
+        # The best node may have won by the others' penalties, and the image's margin must not come on top of those.
+        beats_penalized = all(challenger.load < each.score for each in scored if each.penalty)
+        if beats_penalized and _discounted_load(challenger, search, request) < best.load:
             presence = index.presence(challenger.node.facts.name, search.image, request.now_s)
-            compared = list(dict.fromkeys(with_image + scored))  # A node may be in both samples.
+            found_nodes = {each.node for each in with_image}
+            compared = with_image + [each for each in scored if each.node not in found_nodes]
             return compared, ImageChoice(search.image, presence, passed_over=best)
     return scored, None
 
 
-def _find_nodes(search: Search, max_tier: int, candidates: Candidates, request: Request) -> Iterator[Node]:
-    """Yield the eligible, needed nodes that match a search, in random order."""
+def _find_nodes(search: Search, best: ScoredNode, candidates: Candidates, request: Request) -> Iterator[Node]:
+    """Yield the needed nodes that match a search and are as good as `best` apart from their load, in random order."""
+    accepted_last_resorts = last_resorts(best.node, request)
     index = request.fleet.images
     for node in request.in_random_order(index.possible_nodes(search.image)):
         if index.presence_of_all(node.facts.name, search.images, request.now_s) < search.presence:
             continue
         if candidates.needed.is_spare(node):
             continue
-        if request.rejection(node) is None and tier_of(node, request) <= max_tier:
+        if request.rejection(node) is not None or last_resorts(node, request) > accepted_last_resorts:
+            continue
+        severity, _ = guesses_about(node, request)
+        if severity <= best.severity:
             yield node
 
 
-def _discounted_score(scored: ScoredNode, search: Search, request: Request) -> float:
-    """Return a node's score without the extra load that the image is worth."""
+def _discounted_load(scored: ScoredNode, search: Search, request: Request) -> float:
+    """Return a node's load without the part that the image is worth."""
     sandboxes = _TOLERANCE * search.extra_sandboxes
     max_share = _TOLERANCE * MAX_SHARE_OF_A_NODE
-    return score_without(scored, request, sandboxes=sandboxes, max_share=max_share)
+    return load_with(scored, request, sandboxes=-sandboxes, max_share=max_share)
 
 
 def searches(index: Images, images: tuple[str, ...], node_name: str, now_s: float) -> Iterator[Search]:

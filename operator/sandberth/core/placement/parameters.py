@@ -24,4 +24,4 @@ class Parameters:
 
     @property
     def has_memory_ceiling(self) -> bool:
-        return self.memory_ceiling_percent > 0 and self.mode is not AccountingMode.METRICS
+        return self.memory_ceiling_percent > 0

@@ -1,11 +1,11 @@
 """Judges a node by what it really uses, as `accounting/usage.py` estimates it.
 
-The fit check knows only what Pods reserve. These rules protect a node whose Pods use more than that. They need
-accounting: without it, a burst would overrun whichever node had last reported little use.
+The fit check knows only what Pods reserve. These rules protect a node whose Pods use more than that. The memory
+ceiling has its own flag, and the others apply only with accounting.
 """
 
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import expected_cpu, expected_memory
+from sandberth.core.accounting.usage import Usage, expected_cpu, expected_memory
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
@@ -52,15 +52,10 @@ def memory_with(node: Node, added: Requirements, now_s: float) -> int:
     return expected_memory(node.account, now_s, added.nominal.memory_bytes, burst, added.namespace)
 
 
-def busy_cpu(node: Node, parameters: Parameters, now_s: float) -> float:
-    """Return a node's CPU usage in millicores if it is busy, and 0 otherwise.
-
-    The usage is projected, so that a burst does not pile up on the one node that was not yet busy at its last report.
-    """
+def is_busy(node: Node, usage: Usage, parameters: Parameters, now_s: float) -> bool:
+    """The usage is projected, so that a burst does not pile up on a node that was idle at its last report."""
     if parameters.mode is AccountingMode.METRICS:
-        return 0.0
+        return False
     account = node.account
-    share = account.measurement.cpu_share if parameters.projected_usage else 0.0
-    used = expected_cpu(account, now_s, share)
-    is_busy = used * 100 >= BUSY_CPU_PERCENT * account.allocatable.cpu_millicores
-    return used if is_busy else 0.0
+    share = usage.cpu.value(default=0.0) if parameters.projected_usage else 0.0
+    return expected_cpu(account, now_s, share) * 100 >= BUSY_CPU_PERCENT * account.allocatable.cpu_millicores

@@ -59,10 +59,10 @@ class NeededNodes(NamedTuple):
         """
         if not drawn or not self.needed or not self.has_spare:
             return None
-        if any(_is_below_target(node, parameters) for node in drawn):
+        if any(is_below_target(node, parameters) for node in drawn):
             return None
         newest = self.order.nodes[self.needed - 1]
-        if _is_schedulable(newest) and _is_below_target(newest, parameters):
+        if _is_schedulable(newest) and is_below_target(newest, parameters):
             return newest
         return None
 
@@ -157,7 +157,7 @@ def _usable_nodes(fleet: Fleet, requirements: Requirements) -> list[Node]:
     return nodes
 
 
-def _is_below_target(node: Node, parameters: Parameters) -> bool:
+def is_below_target(node: Node, parameters: Parameters) -> bool:
     room = _room(node, parameters)
     placed = node.account.placed
     return (

@@ -47,7 +47,12 @@ class NodeInfo(Slim):
     container_runtime_version: str = ""
 
 
+class Capacity(Slim):
+    ephemeral_storage: str | int | float | None = msgspec.field(default=None, name="ephemeral-storage")
+
+
 class Status(Slim):
+    capacity: Capacity | None = None
     allocatable: dict[str, str | int | float] | None = None
     conditions: list[Condition] | None = None
     images: list[Image] | None = None
@@ -94,6 +99,7 @@ def node_key(node: NodeObject) -> Key:
 
 
 def node_facts(node: NodeObject) -> NodeFacts:
+    capacity = node.status.capacity or Capacity()
     return NodeFacts(
         uid=node.metadata.uid,
         name=node.metadata.name,
@@ -106,6 +112,7 @@ def node_facts(node: NodeObject) -> NodeFacts:
         allocatable=_allocatable(node.status.allocatable or {}),
         created_at=node.metadata.creation_timestamp or "",
         deleting=node.metadata.deletion_timestamp is not None,
+        disk_bytes=_amount_or_zero(whole_bytes, capacity.ephemeral_storage),
     )
 
 

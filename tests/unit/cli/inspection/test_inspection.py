@@ -118,10 +118,10 @@ def test_ranking_all_nodes_gives_the_same_candidates_as_a_placement_decision_tha
     assert {why: len(nodes) for why, nodes in rejected.items()} == decision.rejected == {Rejection.CORDONED: 1}
 
 
-def test_ranking_of_all_nodes_puts_nodes_without_a_fresh_report_last() -> None:
+def test_ranking_of_all_nodes_includes_the_penalty_for_a_missing_report() -> None:
     everything = Parameters(sample_size=None, overcommit_percent=100, mode=AccountingMode.RECONCILED)
     fleet = a_fleet(a_node("fresh"), a_node("late"))
-    hold(fleet, "fresh", pod_uid="other", nominal=a_size(4000, GIB))
+    hold(fleet, "fresh", pod_uid="other", nominal=a_size(400, GIB))
     fleet.observe_node(a_node("silent"))
     later_s = NOW_S + 3600
     fleet.accept_report(a_report("uid-of-fresh", 2), later_s)

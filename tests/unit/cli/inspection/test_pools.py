@@ -114,6 +114,17 @@ def test_top_command_counts_warm_pods_separately_and_lists_pools(cluster: Cluste
     assert (node["sandboxes"], node["starting"], node["warm"]) == (0, 0, {"count": 4, "cpu": "4"})
 
 
+def test_explain_shows_a_penalty_and_its_reason(cluster: Cluster) -> None:
+    status = {"allocatable": {"cpu": "500m", "memory": "4Gi", "pods": "110"}, "conditions": [READY]}
+    cluster.content[node_path()].append(an_object("small", "", status=status))
+    cluster.content |= {pod_path(): [], pool_path(): [], sandbox_path("team", "box"): an_object("box", spec=SPEC)}
+
+    candidates = json.loads(run("explain box -o json"))["now"]["candidates"]
+
+    assert [(each["node"], each["penalty"]) for each in candidates] == [("node-a", 0), ("small", 0.1)]
+    assert "small has a penalty of 0.1000: it has less CPU or memory" in run("explain box")
+
+
 @pytest.mark.slow
 def test_top_and_explain_mark_spare_nodes_only_with_a_target_load(cluster: Cluster) -> None:
     older = cluster.content[node_path()][0]

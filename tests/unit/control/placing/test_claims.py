@@ -13,7 +13,7 @@ from sandberth.kube.api.paths import pod_path
 from sandberth.kube.names import PlacedReason, RunAs
 from sandberth.kube.podbuilding.warmpod import build_warm_pod, slot_name
 from sandberth.kube.resources.sandboxpool import SandboxPool
-from tests.builders import a_fleet, a_node
+from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size, hold
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
 SPEC = {"image": "busybox", "command": ["sleep", "60"], "resources": {"cpu": "1", "memory": "1Gi"}}
@@ -342,3 +342,19 @@ async def test_valid_sandbox_that_fits_no_node_waits_for_an_eligible_node(harnes
 
     assert harness.placed()["reason"] == PlacedReason.NO_ELIGIBLE_NODE
     assert uid in harness.reconciler.waits.for_node
+
+
+@pytest.mark.parametrize(("other_cpu", "starts_warm"), [(0, False), (6_000, True)])
+async def test_warm_pod_on_a_silent_node_is_claimed_once_the_other_nodes_load_outweighs_the_penalty(
+    other_cpu, starts_warm
+):
+    harness = PoolHarness()
+    harness.now_s = NOW_S + 240
+    fleet = harness.state.fleet
+    fleet.observe_node(a_node("other"))
+    hold(fleet, "other", pod_uid="load", nominal=a_size(other_cpu))
+    fleet.accept_report(a_report("uid-of-other", allocated=a_size(other_cpu)), harness.now_s)
+
+    await harness.step(harness.apply(**SPEC))
+
+    assert ("create" not in harness.api.verbs()) == starts_warm

@@ -1,4 +1,4 @@
-"""Tests that a node is used last if its disk may be too small for its images. Most disks have 100Gi."""
+"""Tests that a node is avoided if its disk may be too small for its images. Most disks have 100Gi."""
 
 from collections import Counter
 from dataclasses import replace
@@ -9,7 +9,7 @@ import pytest
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.images import EXPECTED_PULL_SECONDS, Images, ImageUse, Presence
 from sandberth.core.placement.parameters import Parameters
-from sandberth.kube.resources.nodes import convert_node
+from sandberth.kube.resources.nodes import convert_node, node_facts
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_size, an_allocatable, hold, some_requirements
 from tests.placing import place
 
@@ -83,8 +83,25 @@ def test_busier_node_with_a_large_disk_wins_and_small_ones_still_serve_and_say_s
     *first, last = place_all(fleet, [needing("app")] * 3)
 
     assert counts(first) == {"large": 2}
-    assert [each.drawbacks for each in first] == [(), ()]
-    assert "its disk may be too small" in last.drawbacks[0]
+    assert [each.last_resorts for each in first] == [(), ()]
+    assert "its disk is too small" in last.last_resorts[0]
+
+
+def test_node_whose_disk_seems_full_is_avoided_only_for_an_image_that_it_does_not_run_yet():
+    fleet = three_nodes({"app": 40 * GB, "new": GB})
+    fleet.images.add_pod(ImageUse("a", ("app",), Presence.PRESENT))
+
+    assert [each.chosen.node.facts.name for each in place_all(fleet, map(needing, ["app", "new"]))] == ["a", "b"]
+
+
+def test_images_may_fill_the_disks_capacity_and_not_only_what_is_allocatable():
+    status = {"capacity": {"ephemeral-storage": "250Gi"}}
+    decoded = node_facts(convert_node({"metadata": {"name": "a", "uid": "a"}, "status": status}))
+    listed = {f"image-{number}": 10 * GB for number in range(8)}
+    fleet = three_nodes(listed)
+    fleet.observe_node(replace(fleet.by_name("a").facts, disk_bytes=decoded.disk_bytes))
+
+    assert counts(place_all(fleet, map(needing, listed))) == {"a": 7, "b": 1}
 
 
 def test_image_stops_counting_once_its_pods_have_gone_or_never_came():

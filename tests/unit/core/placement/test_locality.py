@@ -226,4 +226,4 @@ def test_node_with_too_little_measured_free_memory_is_chosen_if_no_other_node_is
     choice = choose(with_memory_in_use(64), needing(), excluded=excluded, parameters=ALL, rng=Random(), now_s=NOW_S)
 
     assert choice.chosen.node.facts.name == "n1"
-    assert "memory use" in choice.drawbacks[0]
+    assert "memory use" in choice.last_resorts[0]

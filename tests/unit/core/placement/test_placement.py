@@ -342,10 +342,10 @@ def test_a_node_takes_no_more_sandboxes_than_its_administrator_allows(limit: int
 # --- Nodes without a fresh report ---
 
 
-def test_node_without_a_report_is_chosen_only_if_no_node_with_a_fresh_report_is_eligible() -> None:
+def test_node_without_a_report_loses_to_a_lightly_loaded_one() -> None:
     fleet = a_fleet(a_node("n0"))
     fleet.observe_node(a_node("silent"))
-    hold(fleet, "n0", pod_uid="p", nominal=a_size(7_000))
+    hold(fleet, "n0", pod_uid="p", nominal=a_size(3_000))
 
     for seed in range(10):
         decision = decide(fleet, seed=seed)
@@ -355,10 +355,10 @@ def test_node_without_a_report_is_chosen_only_if_no_node_with_a_fresh_report_is_
     assert (chosen_name(decision), decision.fallback) == ("silent", True)
 
 
-def test_placement_uses_a_node_with_a_stale_report_only_as_a_fallback_until_its_next_report() -> None:
+def test_node_with_a_stale_report_has_a_penalty_until_its_next_report() -> None:
     fleet = a_fleet(*nodes(2))
     later = NOW_S + 1_000
-    fleet.accept_report(a_report("uid-of-n0", 2, allocated=a_size(30_000)), later)
+    fleet.accept_report(a_report("uid-of-n0", 2, allocated=a_size(3_000)), later)
 
     for seed in range(10):
         assert chosen_name(decide(fleet, parameters=METRICS, now_s=later, seed=seed)) == "n0"
@@ -378,11 +378,11 @@ def test_node_without_a_report_is_scored_by_its_known_pods_even_if_accounting_no
     assert decision.candidates[0].report_age_seconds is None
 
 
-def test_too_small_a_sample_of_nodes_is_not_filled_up_with_nodes_that_have_sent_no_report() -> None:
+def test_node_without_a_report_is_sampled_like_any_other() -> None:
     fleet = a_fleet(a_node("n0"))
     fleet.observe_node(a_node("silent"))
 
-    assert len(decide(fleet).candidates) == 1
+    assert [each.penalty for each in decide(fleet).candidates] == pytest.approx([0, 0.1])
 
 
 # --- Sandboxes with a preferred node ---

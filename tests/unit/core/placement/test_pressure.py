@@ -12,10 +12,11 @@ from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.eligibility import admits_claim, can_ever_fit, rejection
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.preemption import Demand, Plan
+from sandberth.core.placement.sampling import Sampler
 from sandberth.core.requests import Container, PodShape, effective_requests
 from sandberth.core.resources import Requests
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, some_requirements
-from tests.placing import choose_among, place
+from tests.placing import choose, choose_among, place
 
 ON = Parameters(mode=AccountingMode.OPTIMISTIC, projected_usage=True)
 ONE_SIZE = some_requirements(100, GIB)
@@ -112,13 +113,12 @@ def test_overcommitted_node_takes_no_sandbox_above_the_ceiling(requirements, use
 @pytest.mark.parametrize(
     ("parameters", "now_s"),
     [
-        (replace(ON, mode=AccountingMode.METRICS), NOW_S),
         (replace(ON, memory_ceiling_percent=0), NOW_S),
         (replace(ON, memory_ceiling_percent=100), NOW_S),
         (ON, NOW_S + 601),
     ],
 )
-def test_ceiling_needs_accounting_and_its_flag_and_a_recent_report(parameters, now_s):
+def test_ceiling_needs_its_flag_and_a_recent_report(parameters, now_s):
     assert why_not(overcommitted(9), parameters=parameters, now_s=now_s) is None
 
 
@@ -152,7 +152,7 @@ def test_sandbox_that_would_overcommit_a_node_waits_above_the_ceiling():
     assert (why_not(fleet, BURSTING), why_not(fleet, ONE_SIZE)) == (Rejection.MEMORY_CEILING, None)
 
 
-@pytest.mark.parametrize("mode", [AccountingMode.OPTIMISTIC, AccountingMode.RECONCILED])
+@pytest.mark.parametrize("mode", list(AccountingMode))
 def test_burst_stops_at_the_ceiling_and_an_ended_sandbox_takes_only_its_own_use_along(mode):
     fleet = overcommitted(5.5)
     report(fleet, used_gib=5.5, figures={"first": GIB, "second": 9 * GIB // 2})
@@ -198,13 +198,13 @@ def test_full_node_stays_closed_after_a_report_without_usage():
 
 
 @pytest.mark.parametrize("last_report", [{"used_gib": None}, {"age": 61}], ids=["no usage", "silent"])
-def test_node_without_a_fresh_measurement_gets_nothing_while_the_others_have_room(last_report):
+def test_node_without_a_fresh_measurement_gets_nothing_while_the_others_are_lightly_loaded(last_report):
     fleet = fleet_of(*"abcdefghij")
     for node in "abcdefghij":
         report(fleet, node, used_cpu=2_000)
     report(fleet, "a", **last_report)
 
-    assert fill(fleet, ONE_SIZE)[90:] == ["a"] * 10
+    assert "a" not in fill(fleet, ONE_SIZE, max_sandboxes=45)
 
 
 def test_warm_pod_counts_with_its_reservation_only_once_it_is_claimed():
@@ -242,7 +242,7 @@ def test_warm_pods_give_way_above_the_ceiling_only_if_their_limits_make_it_apply
 
 
 @pytest.mark.parametrize("target_load_percent", [0, 50])
-def test_node_with_load_that_no_request_shows_is_used_only_when_the_others_are_full(target_load_percent):
+def test_node_with_load_that_no_request_shows_is_used_only_when_the_others_are_busy_too(target_load_percent):
     fleet = fleet_of("a", "b", "c")
     sandbox = some_requirements(1_000, 1, divides_cpu=True)
     run(fleet, "first", sandbox, "b")
@@ -252,7 +252,7 @@ def test_node_with_load_that_no_request_shows_is_used_only_when_the_others_are_f
 
     nodes = fill(fleet, sandbox, replace(ON, target_load_percent=target_load_percent))
 
-    assert nodes[60:] == ["a"] * 32
+    assert nodes.index("a") == 15
 
 
 @pytest.mark.parametrize(
@@ -286,3 +286,16 @@ def test_burst_does_not_pile_up_on_the_only_node_that_was_not_busy():
     nodes = fill(fleet, some_requirements(1_000, 1, divides_cpu=True), max_sandboxes=20)
 
     assert Counter(nodes) == {"new": 12, "a": 4, "b": 4}
+
+
+def test_burst_on_busy_nodes_reaches_them_all_with_the_deck_sampler():
+    names = "abcdefghijklmnopqrst"
+    fleet = fleet_of(*names)
+    sandbox = some_requirements(100, 1)
+    deck = replace(ON, sampler=Sampler.DECK)
+    for _ in range(5):
+        choose(fleet, sandbox, parameters=deck, rng=Random(1), now_s=NOW_S)  # This leaves half a deck.
+    for node in names:
+        report(fleet, node, used_cpu=8_000)
+
+    assert set(fill(fleet, sandbox, deck, max_sandboxes=200)) == set(names)

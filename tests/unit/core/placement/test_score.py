@@ -1,4 +1,4 @@
-"""Memory in the score, and the nodes that are a bad bet whatever their score."""
+"""Memory and penalties in the score, and the search for a node that is no last resort."""
 
 from collections import Counter
 from dataclasses import replace
@@ -10,7 +10,8 @@ import pytest
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Constraints, Rejection, Toleration
 from sandberth.core.nodes.facts import Taint
-from sandberth.core.placement.bestofk import MAX_NODES_SEARCHED
+from sandberth.core.placement.candidates import MAX_NODES_SEARCHED
+from sandberth.core.resources import Requests
 from tests.builders import GIB, NOW_S, a_fleet, a_node, an_allocatable, some_requirements
 from tests.placing import choose, choose_among
 from tests.unit.core.placement.test_pressure import BURSTING, ON, ONE_SIZE, fill, fleet_of, report, run, why_not
@@ -44,7 +45,7 @@ def test_nodes_with_equal_cpus_fill_in_proportion_to_their_memory():
 
 
 @pytest.mark.parametrize("requirements", [BURSTING, some_requirements(4_000, divides_cpu=True)], ids=["memory", "CPU"])
-def test_node_that_is_smaller_than_the_sandbox_is_used_last_even_if_it_is_the_oldest(requirements):
+def test_node_that_is_smaller_than_the_sandbox_is_avoided_even_if_it_is_the_oldest(requirements):
     small = an_allocatable(2_000, 4 * GIB, pods=2)
     large = an_allocatable(pods=3)
     fleet = a_fleet(a_node("a", allocatable=small), a_node("b", allocatable=large))
@@ -74,3 +75,14 @@ def test_search_for_a_node_that_is_not_busy_is_limited():
     choice = choose_among(fleet, names, ONE_SIZE, usable=is_usable, parameters=ON, rng=Random(1), now_s=NOW_S)
 
     assert (choice.compared, len(checked)) == (3, MAX_NODES_SEARCHED)
+
+
+@pytest.mark.parametrize("memory_gib", [128, 7], ids=["no other guess", "all are too small"])
+def test_single_silent_node_gets_nothing_of_a_burst_of_ten_per_node(memory_gib):
+    size = an_allocatable(32_000, memory_gib * GIB)
+    fleet = a_fleet(*(a_node(name, allocatable=size) for name in "abcdefghij"))
+    for name in "abcdefghij":
+        report(fleet, name, age=240 if name == "a" else 0)
+    sandbox = some_requirements(1_000, 1, requests=Requests(250, 1, memory_burst_bytes=8 * GIB))
+
+    assert "a" not in fill(fleet, sandbox, SCORED, max_sandboxes=100)

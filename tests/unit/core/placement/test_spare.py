@@ -181,7 +181,7 @@ def test_nodes_without_a_report_or_with_a_soft_taint_are_needed_last():
     fleet.accept_report(a_report("uid-of-d"), NOW_S)
 
     assert spare(fleet) == "ca"
-    assert burst(fleet, 8) == {"d": 8}
+    assert burst(fleet, 4) == {"d": 4}
 
 
 def test_spare_node_is_used_before_a_needed_one_whose_memory_is_used_up():
@@ -189,6 +189,28 @@ def test_spare_node_is_used_before_a_needed_one_whose_memory_is_used_up():
     fleet.accept_report(a_report("uid-of-a", 2, used=a_size(0, 32 * GIB)), NOW_S)
 
     assert burst(fleet, 3) == {"b": 3}
+
+
+def test_sandboxes_that_are_too_large_for_the_needed_nodes_fill_large_spare_ones_to_the_target():
+    small = nodes(map(str, range(40)), allocatable=an_allocatable(memory_bytes=16 * GIB))
+    fleet = a_fleet(*small, *nodes("xyz"))
+    large = some_requirements(requests=Requests(1_000, GIB, memory_burst_bytes=20 * GIB))
+
+    assert evaluate_all(fleet, large, parameters=ON, now_s=NOW_S)[0][0].node.facts.name == "x"
+    assert burst(fleet, 10, large) == {"x": 6, "y": 4}
+
+
+def test_limit_that_exceeds_every_node_uses_no_spare_one():
+    huge = some_requirements(requests=Requests(1_000, GIB, memory_burst_bytes=99 * GIB))
+
+    assert burst(numbered(40), 12, huge) == {"n0": 6, "n1": 6}
+
+
+def test_spare_node_gets_nothing_for_being_the_first_to_report_after_a_short_outage():
+    fleet = a_fleet(*nodes("abc"))
+    fleet.accept_report(a_report("uid-of-c", 2, used=a_size(0, 0)), NOW_S + 65)
+
+    assert burst(fleet, 12, now_s=NOW_S + 65) == {"a": 6, "b": 6}
 
 
 def test_sandboxes_that_no_needed_node_can_serve_go_to_the_oldest_spare_nodes():

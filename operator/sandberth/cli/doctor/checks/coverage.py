@@ -125,8 +125,7 @@ def _unreported(owned: dict[str, Object], uids: dict[str, str]) -> Iterator[Find
     for reason, nodes in sorted(by_reason.items()):
         what = "has a report that is too old" if reason == "Stale" else "has no report"
         whose = f"{counted(len(nodes), 'node')}: each {what} ({reason}): {some(sorted(nodes))}"
-        so = "its usage no longer counts, and after ten intervals" if reason == "Stale" else "and"
-        yield finding(_CHECK, f"{whose}; {so} Sandboxes go there only if no other node fits", _REPORTER)
+        yield finding(_CHECK, f"{whose}; placement can only guess how much is in use there", _REPORTER)
 
 
 def _outdated(capacities: Sequence[Object], now: datetime) -> Iterator[Finding]:

@@ -15,9 +15,9 @@ from sandberth.core.errors import SandberthError
 from sandberth.core.placement.bestofk import choose, rank_all
 from sandberth.core.placement.choice import ImageChoice
 from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.guesses import filling_disk
 from sandberth.core.placement.score import ScoredNode
 from sandberth.core.placement.spare import needed_nodes
-from sandberth.core.placement.tiers import disk_shortage
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.names import SandboxCondition
@@ -169,7 +169,7 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
     best = choose(replace(request, parameters=all_nodes))
     by_image = None if best.chosen is None or best.by_image is None else (best.chosen.node.facts.name, best.by_image)
     by_scheduler = tuple(scheduler_features(sandbox.spec))
-    short = tuple(each.node.facts.name for each in candidates if disk_shortage(each.node, request))
+    short = tuple(each.node.facts.name for each in candidates if filling_disk(each.node, request))
     return Now(requirements, "", candidates, tuple(found), by_scheduler, starts, giving_way, by_image, spare, short)
 
 

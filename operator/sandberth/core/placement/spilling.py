@@ -1,0 +1,59 @@
+"""Under a target load, looks for another node if the chosen one seems too small or short of disk.
+
+The target counts neither limits nor images, so it would otherwise pack them onto a few nodes while others stand empty.
+The node that is found is filled only up to the target, like any other.
+"""
+
+from itertools import chain, islice
+
+from sandberth.core.placement.candidates import MAX_NODES_SEARCHED, Candidates
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.guesses import misfit
+from sandberth.core.placement.lastresorts import last_resorts
+from sandberth.core.placement.request import Request
+from sandberth.core.placement.score import ScoredNode, best_first
+from sandberth.core.placement.spare import is_below_target
+
+
+def spill(scored: list[ScoredNode], candidates: Candidates, request: Request) -> list[ScoredNode]:
+    """Return a node that suits the Sandbox better than the best of `scored`, or else that list."""
+    if not scored or not scored[0].severity:
+        return scored
+    if not candidates.needed.has_spare or candidates.preferred_is_eligible:
+        return scored
+    better = _better_than(scored[0].node, candidates, request)
+    return scored if better is None else best_first([better], request)
+
+
+def _better_than(chosen: Node, candidates: Candidates, request: Request) -> Node | None:
+    """Return the node with the lowest misfit: a needed one if possible, and otherwise the oldest."""
+    needed = candidates.needed
+    lowest_misfit = misfit(chosen, request)
+    search = (request.requirements, request.requirements.images, lowest_misfit)
+    if not lowest_misfit or search in needed.order.futile_searches:
+        return None
+
+    needed_nodes = islice(needed.in_random_order(request.rng), MAX_NODES_SEARCHED)
+    spare_nodes = islice(needed.spare_nodes(), MAX_NODES_SEARCHED)
+    best = None
+    is_futile = True
+    for node in chain(needed_nodes, spare_nodes):
+        its_misfit = misfit(node, request)
+        if its_misfit >= lowest_misfit:
+            continue
+        is_futile = False
+        if not _can_replace(node, chosen, request):
+            continue
+        if not its_misfit:
+            return node
+        best = node
+        lowest_misfit = its_misfit
+    if is_futile:
+        needed.order.futile_searches.add(search)
+    return best
+
+
+def _can_replace(node: Node, chosen: Node, request: Request) -> bool:
+    if request.rejection(node) is not None or not is_below_target(node, request.parameters):
+        return False
+    return last_resorts(node, request) <= last_resorts(chosen, request)
