@@ -27,7 +27,7 @@ from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.listing import list_all
-from sandberth.kube.api.paths import node_path
+from sandberth.kube.api.paths import capacity_path, node_path
 from sandberth.kube.resources.poddecoding import decode_pod
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.lab.bench.errors import BenchError
@@ -98,6 +98,8 @@ class Run:
                     figures["not_scored"] = await asyncio.to_thread(self._count_not_scored, pods)
             if await burst.delete_all(TIMEOUT_SECONDS):
                 raise BenchError(f"timed out after {TIMEOUT_SECONDS:.0f} s waiting until all Pods are gone")
+        if workload.follows_outage:
+            await asyncio.to_thread(restart_reporter, self._cluster, "requests")
         return figures
 
     async def _prepare_nodes(self, workload: Workload) -> None:
@@ -106,7 +108,17 @@ class Run:
             images = [{"names": [image], "sizeBytes": cases.IMAGE_BYTES} for image in workload.listed.get(node, ())]
             await self._client.patch(f"{node_path(node)}/status", {"status": {"images": images}})
         await asyncio.to_thread(refresh_reports, self._cluster)
+        if workload.follows_outage:
+            await self._silence_all_nodes_but_one()
         await asyncio.sleep(SETTLE_SECONDS)
+
+    async def _silence_all_nodes_but_one(self) -> None:
+        await asyncio.to_thread(services.stop, self._cluster, services.REPORTER)
+        await asyncio.sleep(cases.OUTAGE_SECONDS)
+        path = capacity_path(NODES[0])
+        capacity = await self._client.get(path)
+        sequence = capacity["status"]["report"]["sequence"] + 1
+        await self._client.patch(f"{path}/status", {"status": {"report": {"sequence": sequence}}})
 
     def _manifest(self, name: str) -> Body:
         return manifest(self._contender, name, self._starts[name])

@@ -25,6 +25,7 @@ OVERCOMMIT_PERCENT = 400
 STARTS = 200
 HIGH_ALPHA_PERCENT = 2000
 BUSY_NODE = NODES[0]
+OUTAGE_SECONDS = 65
 
 # The benchmark case "big" fills the memory of all nodes with equal Sandboxes, and then creates one big Sandbox.
 USUAL_PER_NODE = 8
@@ -56,6 +57,7 @@ class Workload:
     # Maps each node's name to its background CPU usage, which no Pod has requested.
     hidden_millicores: Mapping[str, int] = field(default_factory=dict)
     alpha_percent: int = Parameters().alpha_percent
+    follows_outage: bool = False  # No node has reported for `OUTAGE_SECONDS`, and then only one has.
 
 
 def listed_images(prefix: str, rng: Random) -> Workload:
@@ -119,6 +121,10 @@ def equal_sizes(prefix: str, _rng: Random) -> Workload:
     return Workload([start] * STARTS, _on_all_nodes(start.image))
 
 
+def after_outage(prefix: str, rng: Random) -> Workload:
+    return replace(equal_sizes(prefix, rng), follows_outage=True)
+
+
 def _on_all_nodes(image: str) -> dict[str, Sequence[str]]:
     """List an image on every node, so that images play no part in a case that is about load."""
     return dict.fromkeys(NODES, (image,))
@@ -130,6 +136,7 @@ CASES = {
     "hidden-load": hidden_load,
     "hidden-load-high-alpha": hidden_load_high_alpha,
     "busy-node": busy_node,
+    "after-outage": after_outage,
     "big": full_nodes,
     "mixed-memory": mixed_memory,
     "mixed-cpu": mixed_cpu,
@@ -165,6 +172,7 @@ def placement_figures(workload: Workload, nodes: Sequence[str]) -> dict[str, flo
         "cv_count": _cv_over_nodes(Counter(nodes)),
         "cv_memory": _cv_over_nodes(memory),
         "cv_real": _cv_over_nodes(load),
+        "most_on_a_node": max(Counter(nodes).values()),
         "on_busy_node": nodes.count(BUSY_NODE),
     }
 

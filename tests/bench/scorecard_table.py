@@ -34,6 +34,7 @@ ROWS = (
     Row("hidden-load", "cv_real", "hidden load: CV of real load", 2),
     Row("hidden-load-high-alpha", "cv_real", f"hidden load, alpha {HIGH_ALPHA_PERCENT}: CV of real load", 2),
     Row("busy-node", "on_busy_node", "one busy node: starts on it", 0),
+    Row("after-outage", "most_on_a_node", "a burst after an outage: most starts on one node (at least 10)", 0),
     Row("big", "wait_seconds", "a big one on full nodes: time until it starts", 0, " s"),
     Row("big", "idle_nodes", "a big one on full nodes: nodes with idle room meanwhile", 0),
     Row("mixed-memory", "cv_memory", "mixed memory sizes: CV of memory", 2),
@@ -80,6 +81,8 @@ def verdicts(results: Results) -> Iterator[Verdict]:
             ratio = new[contender]["pulls"] / new[POD_TARGET]["pulls"]
             yield Verdict(f"new images, {title}: pulls, relative to kube-scheduler", ratio, 0.45)
             yield Verdict(f"new images, {title}: CV of counts", new[contender]["cv_count"], 0.2)
+        if outage := results.get("after-outage"):
+            yield Verdict(f"after an outage, {title}: most starts on one node", outage[contender]["most_on_a_node"], 25)
     if mixed := results.get("mixed-memory"):
         yield Verdict("mixed memory sizes: CV of the Sandboxes' memory", mixed[SANDBOX_TARGET]["cv_memory"], 0.16)
     if busy := results.get("busy-node"):
