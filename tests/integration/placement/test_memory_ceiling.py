@@ -19,7 +19,11 @@ def using(memory):
     return {"used": {"cpu": "0", "memory": memory}}
 
 
-def test_sandboxes_start_neither_warm_nor_cold_until_the_reported_use_falls(node_group, objects, operator, namespace):
+@pytest.mark.parametrize("accounting", ["true", "false"])
+def test_sandboxes_start_neither_warm_nor_cold_until_the_reported_use_falls(
+    node_group, objects, operator, namespace, flags, *, accounting
+):
+    flags(sandbox_placement_optimistic_resource_accounting=accounting)
     node = node_group.add_node(memory="10Gi", pods=2)
     reporter = ManualReporter(node_group, objects, operator)
     pool = Pool(objects, namespace, bursting(node_group), ready=2).full()
