@@ -1,11 +1,13 @@
 """Generates the table of placement flags from the `Flags` model and the installed ConfigMap."""
 
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import yaml
 
 from hack.generate.tables import table
-from sandberth.flags import Flags, read_configmap
+from sandberth.flags import PREREQUISITES, Flags, read_configmap
 
 _CONFIGMAP = Path(__file__).parents[2] / "manifests/base/configmaps.yaml"
 
@@ -16,5 +18,18 @@ def installed() -> dict[str, str]:
 
 def flags() -> str:
     values = installed()
-    fields = ((field.alias or "", field.description or "") for field in Flags.model_fields.values())
-    return table(("key", "as installed", "meaning"), ((f"`{key}`", values[key], meaning) for key, meaning in fields))
+    rows = []
+    for key, schema in Flags.model_json_schema()["properties"].items():
+        needs = PREREQUISITES[key].needs if key in PREREQUISITES else ""
+        rows.append((f"`{key}`", values[key], _range(schema), schema["description"], needs))
+    return table(("key", "default", "values", "meaning", "needs"), rows)
+
+
+def _range(schema: Mapping[str, Any]) -> str:
+    if "anyOf" in schema:
+        return ", ".join(_range(choice) for choice in schema["anyOf"])
+    if schema["type"] == "boolean":
+        return "true, false"
+    if schema["type"] == "integer":
+        return f"{schema['minimum']} to {schema['maximum']}"
+    return ", ".join(schema.get("enum") or [schema["const"]])

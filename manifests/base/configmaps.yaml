@@ -6,6 +6,11 @@ metadata:
   name: sandberth-flags
   namespace: sandberth-system
   annotations:
+    # kubectl sorts annotations, and this name puts the advice above the installed values.
+    sandberth.dev/how-to-set: |
+      Do not edit these annotations: an upgrade resets them. Set flags under the top-level key data, for example:
+      data:
+        best-of-k-sample-size: "5"
     sandberth.dev/installed-flags: |
       best-of-k-image-locality=true
       best-of-k-memory-ceiling=80
@@ -20,13 +25,13 @@ metadata:
       best-of-k-max-overcommit  # R: CPU that may be promised on a node, in percent of what it has
       best-of-k-alpha  # weight of the CPU usage in the score, in percent
       best-of-k-too-many-starting  # switch: cap how many sandboxes may be starting on one node
-      max-starting-instances-per-node  # the cap on starting sandboxes
-      best-of-k-sampler  # how the K nodes are drawn: uniform, or deck (more even)
+      max-starting-instances-per-node  # the cap on starting sandboxes; inactive while the switch above is off
+      best-of-k-sampler  # how the K nodes are drawn: uniform, or deck (more even); inactive while K is all
       best-of-k-projected-usage  # switch: project a node's usage between reports; its installed value is inactive while the first two flags are both off
       best-of-k-image-locality  # switch: prefer nodes that have the image or are pulling it; inactive while the first two flags are both off
       best-of-k-memory-score  # switch: score memory as well as CPU; inactive while the first two flags are both off
       best-of-k-target-load  # fill the oldest nodes to this percentage, so that an autoscaler can remove the others; 0 is off
-      best-of-k-memory-ceiling  # a node whose Sandboxes' limits exceed its memory takes none above this use, in percent; 0 is off; inactive while the first two flags are both off
+      best-of-k-memory-ceiling  # a node whose Sandboxes' limits exceed its memory takes none above this use, in percent; 0 is off
 ---
 # The same values as in the annotation above. They apply if sandberth-flags is deleted, or replaced without it.
 apiVersion: v1

@@ -1,7 +1,8 @@
 """Reads the feature flags from the ConfigMap `sandberth-flags` into one immutable object.
 
 A key that is absent has its installed value, else its default. A value that cannot be read leaves its key at the last
-good value: a typo must not change the behaviour of a running cluster.
+good value: a typo must not change the behaviour of a running cluster. Some flags are inactive unless another one has
+a certain value, and `PREREQUISITES` lists them.
 
 The ConfigMap carries the installed values in an annotation, so that one object is enough to know every flag. Replacing
 the ConfigMap drops that annotation. The values then come from the ConfigMap `sandberth-installed-flags`.
@@ -10,8 +11,8 @@ the ConfigMap drops that annotation. The values then come from the ConfigMap `sa
 import base64
 import codecs
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from fractions import Fraction
 from functools import cache
@@ -25,11 +26,6 @@ from sandberth.core.placement.sampling import Sampler
 
 # The flag values chosen at installation are stored in an annotation, as lines of KEY=VALUE.
 INSTALLED_ANNOTATION = "sandberth.dev/installed-flags"
-NEEDS_ACCOUNTING = "it applies only while optimistic accounting or ID reconciliation is on"
-_IMAGE_LOCALITY = "best-of-k-image-locality"
-_MEMORY_CEILING = "best-of-k-memory-ceiling"
-_MEMORY_SCORE = "best-of-k-memory-score"
-_NEED_ACCOUNTING = frozenset({"best-of-k-projected-usage", _MEMORY_CEILING, _MEMORY_SCORE, _IMAGE_LOCALITY})
 OVERCOMMIT = "best-of-k-max-overcommit"
 _LOW_PERCENT = 50
 _MAX_SHOWN_LENGTH = 200
@@ -100,9 +96,7 @@ class Flags(BaseModel):
     sandbox_placement_optimistic_resource_accounting: Switch = Field(
         False, description="count sandboxes in progress, finished creates and deletes in the score at once"
     )
-    sandbox_placement_id_reconciliation: Switch = Field(
-        False, description="count every sandbox exactly once, by ID; wins over the one above"
-    )
+    sandbox_placement_id_reconciliation: Switch = Field(False, description="count every sandbox exactly once, by ID")
     best_of_k_sample_size: Annotated[
         Annotated[int, Field(ge=1, le=1_000_000)] | Literal["all"], BeforeValidator(_sample_size)
     ] = Field(3, description='nodes compared for a placement (K), or "all"')
@@ -143,22 +137,68 @@ class Flags(BaseModel):
             starting_cap=self.max_starting_instances_per_node if self.best_of_k_too_many_starting else None,
             sampler=Sampler(self.best_of_k_sampler),
             projected_usage=self.best_of_k_projected_usage,
-            image_locality=self.best_of_k_image_locality and self.mode is not AccountingMode.METRICS,
-            memory_score=self.best_of_k_memory_score and self.mode is not AccountingMode.METRICS,
+            image_locality=self.best_of_k_image_locality and _has_accounting(self),
+            memory_score=self.best_of_k_memory_score and _has_accounting(self),
             target_load_percent=self.best_of_k_target_load,
             memory_ceiling_percent=self.best_of_k_memory_ceiling,
         )
 
+    def inactive(self) -> dict[str, str]:
+        """Return the keys whose prerequisite is not met, each with the reason."""
+        return {key: f"it needs {rule.needs}" for key, rule in PREREQUISITES.items() if not rule.is_met(self)}
+
+    def switched_off(self) -> set[str]:
+        """Return the inactive switches that are off, whatever their value."""
+        return {key for key in self.inactive() if PREREQUISITES[key].switches_off}
+
+    def in_force(self) -> dict[str, str]:
+        """Return every key with the value that placement uses. This is what users are shown."""
+        return self.by_key() | dict.fromkeys(self.switched_off(), "false")
+
     def by_key(self) -> dict[str, str]:
-        """Return every key with its effective value, as ConfigMap strings."""
+        """Return every key with its configured value, as ConfigMap strings."""
         return {
             key: str(value).lower() if isinstance(value, bool) else str(value)
             for key, value in self.model_dump(by_alias=True).items()
         }
 
 
+@dataclass(frozen=True, slots=True)
+class Prerequisite:
+    """What a flag needs in order to have an effect."""
+
+    needs: str
+    is_met: Callable[[Flags], bool]
+    switches_off: bool = False  # Whether the flag is a switch that counts as false without it.
+
+
+def _has_accounting(flags: Flags) -> bool:
+    return flags.mode is not AccountingMode.METRICS
+
+
+_ACCOUNTING = Prerequisite("optimistic accounting or ID reconciliation", _has_accounting, switches_off=True)
+# A flag that is not listed here always applies.
+PREREQUISITES = {
+    "sandbox-placement-optimistic-resource-accounting": Prerequisite(
+        "sandbox-placement-id-reconciliation=false", lambda flags: not flags.sandbox_placement_id_reconciliation
+    ),
+    "max-starting-instances-per-node": Prerequisite(
+        "best-of-k-too-many-starting=true", lambda flags: flags.best_of_k_too_many_starting
+    ),
+    "best-of-k-sampler": Prerequisite(
+        "a number as best-of-k-sample-size", lambda flags: flags.best_of_k_sample_size != "all"
+    ),
+    "best-of-k-projected-usage": Prerequisite(
+        f"{_ACCOUNTING.needs}, unless you set it to true yourself",
+        lambda flags: _has_accounting(flags) or flags.best_of_k_projected_usage,
+        switches_off=True,
+    ),
+    "best-of-k-image-locality": _ACCOUNTING,
+    "best-of-k-memory-score": _ACCOUNTING,
+}
+
 KEYS = frozenset(_key(name) for name in Flags.model_fields)
-_PERCENT_KEYS = frozenset(_key(name) for name, field in Flags.model_fields.items() if _IN_PERCENT in field.metadata)
+_PERCENT_KEYS = frozenset(_key(name) for name, info in Flags.model_fields.items() if _IN_PERCENT in info.metadata)
 # People leave out a key's first words, as in `sample-size`.
 _KEYS_BY_ENDING = {key.split("-", skipped)[-1]: key for key in sorted(KEYS) for skipped in range(key.count("-") + 1)}
 
@@ -199,7 +239,7 @@ class Reading:
     """The effective flags and the problems of one version of the ConfigMap.
 
     `returned` names removed keys that are back at their default. `installed` names keys that have their installed
-    value, and `inactive` those whose installed value does not apply because accounting is off.
+    value. `defaults` has the value of each flag that is not set, which is the installed one if there is one.
     """
 
     flags: Flags
@@ -207,7 +247,18 @@ class Reading:
     unknown: tuple[str, ...] = ()
     returned: tuple[str, ...] = ()
     installed: frozenset[str] = frozenset()
-    inactive: frozenset[str] = frozenset()
+    defaults: Flags = field(default_factory=Flags)
+
+    @property
+    def without_effect(self) -> dict[str, str]:
+        """The keys that ask for something that does not happen, each with a message."""
+        values = self.flags.by_key()
+        if_unset = self.defaults.by_key() | dict.fromkeys(self.flags.switched_off(), "false")
+        return {
+            key: f"{key}={values[key]} has no effect: {reason}"
+            for key, reason in self.flags.inactive().items()
+            if values[key] != if_unset[key]
+        }
 
     @property
     def warning(self) -> str | None:
@@ -281,24 +332,18 @@ def read(data: Mapping[str, str] | None, last_good: Flags, installed: Mapping[st
     kept = last_good.model_dump(by_alias=True)
     values = present | {problem.key: kept[problem.key] for problem in problems}
     inherited = {key: value for key, value in (installed or {}).items() if key not in present}
-    inactive: frozenset[str] = frozenset()
-    if Flags.model_validate(inherited | values).mode is AccountingMode.METRICS:
-        # Turning both accounting flags off means placing by node reports alone. The flags for projected usage and image
-        # locality would still count unreported Sandboxes, so they are off too unless the ConfigMap sets them.
-        inactive = _NEED_ACCOUNTING.intersection(inherited)
-        inherited = {key: value for key, value in inherited.items() if key not in inactive}
+    # Only a value that the user has set can keep a switch on without its prerequisite, never an installed one.
+    switches = {key for key, rule in PREREQUISITES.items() if rule.switches_off}
+    other_inherited = {key: value for key, value in inherited.items() if key not in switches}
+    switched_off = Flags.model_validate(other_inherited | values).switched_off()
+    inherited = {key: value for key, value in inherited.items() if key not in switched_off}
     flags = Flags.model_validate(inherited | values)
-    if flags.best_of_k_image_locality and not flags.parameters.image_locality:
-        inactive |= {_IMAGE_LOCALITY}
-    if flags.best_of_k_memory_score and not flags.parameters.memory_score:
-        inactive |= {_MEMORY_SCORE}
-    if _MEMORY_CEILING in present and flags.mode is AccountingMode.METRICS:
-        inactive |= {_MEMORY_CEILING}
     in_force = flags.model_dump(by_alias=True)
     absent = KEYS - present.keys() - set(installed or ())
     returned = tuple(sorted(key for key in absent if kept[key] != in_force[key]))
     unknown = tuple(sorted(key for key in (data or {}) if key not in KEYS))
-    return Reading(flags, tuple(problems), unknown, returned, frozenset(inherited), inactive)
+    defaults = Flags.model_validate(installed or {})
+    return Reading(flags, tuple(problems), unknown, returned, frozenset(inherited), defaults)
 
 
 def _bad_values(values: Mapping[str, str]) -> dict[str, str]:

@@ -64,3 +64,17 @@ def test_removed_flag_is_listed_as_back_at_its_default_only_if_it_had_another_va
     before = last_good.by_key()
     after = reading.flags.by_key()
     assert set(reading.returned) == {key for key in KEYS - data.keys() if before[key] != after[key]}
+
+
+@given(GOOD_MAPS)
+def test_flag_whose_value_does_not_reach_placement_is_inactive(data: dict[str, str]) -> None:
+    inactive = read(data, Flags()).flags.inactive()
+
+    for key, values in GOOD.items():
+        outcomes = {read(data | {key: value}, Flags()).flags.parameters for value in values}
+        assert len(outcomes) > 1 or key in inactive
+
+
+@given(FLAGS)
+def test_values_shown_as_in_force_give_the_same_placement(flags: Flags) -> None:
+    assert read(flags.in_force(), Flags()).flags.parameters == flags.parameters

@@ -342,8 +342,8 @@ SHIPPED = next(yaml.safe_load_all((Path(__file__).parents[2] / "manifests/base/c
     ("data", "mode", "projected", "installed"),
     [
         ({}, "optimistic", True, {OPTIMISTIC, PROJECTED, IMAGES, MEMORY, CEILING}),
-        ({OPTIMISTIC: "false"}, "metrics", False, set()),
-        ({OPTIMISTIC: "false", PROJECTED: "true"}, "metrics", True, set()),
+        ({OPTIMISTIC: "false"}, "metrics", False, {CEILING}),
+        ({OPTIMISTIC: "false", PROJECTED: "true"}, "metrics", True, {CEILING}),
         ({OPTIMISTIC: "ture"}, "optimistic", True, {PROJECTED, IMAGES, MEMORY, CEILING}),
         ({PROJECTED: "false"}, "optimistic", False, {OPTIMISTIC, IMAGES, MEMORY, CEILING}),
         (
@@ -369,17 +369,31 @@ def test_shipped_flag_values_in_the_configmap_annotation_take_precedence_over_th
 
 
 @pytest.mark.parametrize(
-    ("data", "inactive"),
+    ("data", "inactive", "without_effect"),
     [
-        ({}, set()),
-        ({OPTIMISTIC: "off", CEILING: "70"}, {PROJECTED, IMAGES, MEMORY, CEILING}),
-        ({OPTIMISTIC: "off"}, {PROJECTED, IMAGES, MEMORY, CEILING}),
-        ({OPTIMISTIC: "off", PROJECTED: "on"}, {IMAGES, MEMORY, CEILING}),
-        ({OPTIMISTIC: "off", IMAGES: "on"}, {PROJECTED, IMAGES, MEMORY, CEILING}),
+        ({}, {CAP}, set()),
+        ({CAP: "5"}, {CAP}, {CAP}),
+        ({CAP: "5", CAPPED: "on"}, set(), set()),
+        ({K: "all", SAMPLER: "deck"}, {CAP, SAMPLER}, {SAMPLER}),
+        ({RECONCILED: "on", OPTIMISTIC: "on"}, {CAP, OPTIMISTIC}, set()),
+        ({RECONCILED: "on", OPTIMISTIC: "off"}, {CAP, OPTIMISTIC}, {OPTIMISTIC}),
+        ({OPTIMISTIC: "off", CEILING: "70"}, {CAP, PROJECTED, IMAGES, MEMORY}, set()),
+        ({OPTIMISTIC: "off", PROJECTED: "on"}, {CAP, IMAGES, MEMORY}, set()),
+        ({OPTIMISTIC: "off", IMAGES: "on", MEMORY: "off"}, {CAP, PROJECTED, IMAGES, MEMORY}, {IMAGES}),
     ],
 )
-def test_turning_optimistic_accounting_off_marks_the_flags_that_depend_on_it_as_inactive(data, inactive):
-    assert read_configmap(SHIPPED | {"data": data}).inactive == inactive
+def test_flag_without_its_prerequisite_is_inactive_and_warns_only_if_it_was_changed(data, inactive, without_effect):
+    reading = read_configmap(SHIPPED | {"data": data})
+
+    assert reading.flags.inactive().keys() == inactive
+    assert reading.without_effect.keys() == without_effect
+
+
+def test_installed_memory_ceiling_stays_in_force_with_accounting_off():
+    parameters = read({OPTIMISTIC: "off"}, Flags(), {CEILING: "70"}).flags.parameters
+
+    assert parameters.has_memory_ceiling
+    assert parameters.memory_ceiling_percent == 70
 
 
 @pytest.mark.parametrize("form", ['"{}"', "'{}'", ' "{}"\r', '\ufeff" {} "'])

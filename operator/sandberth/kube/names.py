@@ -60,8 +60,10 @@ PROGRAM_ANNOTATION: Final = f"{PREFIX}program"
 RESYNC_ANNOTATION: Final = f"{PREFIX}resync"
 # On the status ConfigMap, this annotation holds the resourceVersion of the flags ConfigMap that was last applied.
 OBSERVED_VERSION_ANNOTATION: Final = f"{PREFIX}observed-version"
-# On the status ConfigMap, this annotation lists the invalid values and unknown keys of the flags ConfigMap, if any.
+# On the status ConfigMap, this annotation lists what is wrong or without effect in the flags ConfigMap, if anything.
 IGNORED_FLAGS_ANNOTATION: Final = f"{PREFIX}ignored-flags"
+# On the status ConfigMap, this annotation lists the flags whose prerequisite is not met.
+INACTIVE_FLAGS_ANNOTATION: Final = f"{PREFIX}inactive-flags"
 # An annotation on the operator's namespace allows host features, such as hostPath, in Sandboxes.
 HOST_FEATURES_ANNOTATION: Final = f"{PREFIX}allowed-host-features"
 # This label marks the Pod of a closed Sandbox. Its value is Internet or Isolated, and Sandberth's

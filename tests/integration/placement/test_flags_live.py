@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from hack.generate.flags import installed
-from sandberth.flags import Flags as FlagValues
-from sandberth.flags import read_configmap
+from sandberth.flags import INSTALLED_ANNOTATION, read_configmap
 from sandberth.kube import names
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support.cli import run_command
@@ -19,6 +18,7 @@ from tests.integration.support.node_group import NodeGroup, pod_creates
 
 pytestmark = [pytest.mark.integration, pytest.mark.versions]
 Flags = Callable[..., None]
+ACCOUNTING = "sandbox-placement-optimistic-resource-accounting"
 
 
 class FlagEvents:
@@ -319,9 +319,64 @@ def test_flags_command_marks_projected_usage_and_image_locality_flags_inactive_w
     rows = _flags_command(cluster).stdout.splitlines()
     for key in ("best-of-k-projected-usage", "best-of-k-image-locality"):
         row = next(row for row in rows if row.startswith(key))
-        assert row.split()[:4] == [key, "false", "false", "inactive"]
-        assert "only while optimistic accounting or ID reconciliation is on" in row
+        assert row.split()[:4] == [key, "false", "true", "inactive"]
+        assert "needs optimistic accounting or ID reconciliation" in row
         assert f"{key} becomes inactive" in changed.stderr
+
+
+@pytest.mark.parametrize(
+    ("others", "key", "value", "in_force"),
+    [
+        ({}, "max-starting-instances-per-node", "5", "5"),
+        ({"sandbox-placement-id-reconciliation": "true"}, ACCOUNTING, "false", "false"),
+        ({ACCOUNTING: "false"}, "best-of-k-memory-score", "true", "false"),
+    ],
+)
+def test_every_view_says_that_a_change_has_no_effect(
+    cluster, objects, operator, flags, *, others, key, value, in_force
+):
+    events = FlagEvents(objects)
+    message = f"{key}={value} has no effect: it needs"
+
+    def status(annotation):
+        found = objects.get("ConfigMap", names.FLAGS_STATUS_CONFIGMAP, names.NAMESPACE)
+        return found["metadata"]["annotations"].get(annotation, "")
+
+    _set(objects, others | {key: value})
+
+    wait_for(lambda: message in str(events.messages("FlagWithoutEffect")), what="the Event")
+    wait_for(lambda: message in status(names.IGNORED_FLAGS_ANNOTATION), what="the status")
+    assert key in status(names.INACTIVE_FLAGS_ANNOTATION)
+    assert _shown(cluster) == _published(objects) == _in_force(operator)
+    assert _published(objects)[key] == in_force
+    assert message in _flags_command(cluster).stderr
+    assert f"{key} has no effect" in _flags_command(cluster, "set", f"{key}={value}").stderr
+
+
+def test_edit_of_the_installed_values_is_reported_and_unset_undoes_it(cluster, objects, operator, flags):
+    def annotation():
+        found = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
+        return found["metadata"]["annotations"][INSTALLED_ANNOTATION]
+
+    flags(best_of_k_memory_ceiling=None, best_of_k_alpha=None)
+    events = FlagEvents(objects)
+    original = annotation()
+    edited = {INSTALLED_ANNOTATION: original.replace("ceiling=80", "ceiling=60") + "best-of-k-alpha=7"}
+    message = "makes 60 the default of best-of-k-memory-ceiling"
+
+    objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"metadata": {"annotations": edited}}, names.NAMESPACE)
+    try:
+        assert message in _flags_command(cluster).stderr
+        assert message in run_command(cluster.kubeconfig, "doctor", "--output", "json").stdout
+        operator.kill()  # A restart saves the wait for the next resync.
+        operator.restart()
+        wait_for(lambda: message in str(events.messages("FlagDefaultEdited")), what="the Event")
+    finally:
+        undone = _flags_command(cluster, "unset", "best-of-k-memory-ceiling", "best-of-k-alpha")
+
+    assert "best-of-k-memory-ceiling: 60 (installed) -> 80 (installed)" in undone.stdout
+    assert annotation() == original
+    wait_for(lambda: _published(objects) == installed(), what="the installed values")
 
 
 def _flags_command(cluster: LocalCluster, *arguments: str) -> "subprocess.CompletedProcess[str]":
@@ -347,10 +402,10 @@ def test_flags_command_shows_each_value_its_source_and_any_problem(
     rows = {line.split()[0]: line.split()[1:5] for line in table.stdout.splitlines()[1:]}
     assert rows["best-of-k-sample-size"][:3] == ["all", "3", "ConfigMap"]
     assert rows["best-of-k-max-overcommit"] == ["300", "400", "last", "good"]
-    assert rows["best-of-k-sampler"][:3] == ["uniform", "uniform", "default"]
+    assert rows["best-of-k-sampler"][:3] == ["uniform", "uniform", "inactive"]
     document = json.loads(as_json.stdout)
     shown = {flag["key"]: flag for flag in document["flags"]}
-    assert {key: flag["default"] for key, flag in shown.items()} == FlagValues().by_key()
+    assert {key: flag["default"] for key, flag in shown.items()} == installed()
     assert {key: flag["value"] for key, flag in shown.items()} == _in_force(operator)
     assert shown["best-of-k-max-overcommit"]["problem"] == {
         "value": "lots",

@@ -36,17 +36,15 @@ class Source(StrEnum):
     INSTALLED = "installed"
     CONFIGMAP = "ConfigMap"
     LAST_GOOD = "last good"
-    # The flag for projected usage or for image locality is inactive: it has no effect while the flags for optimistic
-    # accounting and ID reconciliation are both off.
-    INACTIVE = "inactive"
+    INACTIVE = "inactive"  # The flag's prerequisite is not met.
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """The flags ConfigMap, the values chosen at installation, and the values that replace invalid ones."""
+    """The flags ConfigMap, the backup of the installed values, and the values that replace invalid ones."""
 
     body: Mapping[str, Any] | None
-    installed_lines: str = ""
+    backup_lines: str = ""
     last_good: Mapping[str, str] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
 
@@ -94,7 +92,9 @@ def show_flags(
     namespace: InstalledNamespace = names.NAMESPACE,
     output: OutputOption = Output.TABLE,
 ) -> None:
-    """Show every feature flag: its current value, default, source and meaning.
+    """Show every feature flag: its value in force, default, source and meaning.
+
+    The default is what `unset` returns to in this installation. A flag is inactive while its prerequisite is not met.
 
     If a value is invalid, the operator keeps the last good one. Until the operator has published that value, it is
     shown as a dash (null in JSON).
@@ -111,14 +111,14 @@ def show_flags(
     state = ask(kubeconfig, context, lambda client: _state(client, namespace))
     reading = _reading(state)
     if state.body is None:
-        values = "installed values or defaults" if state.installed_lines else "defaults"
+        values = "installed values or defaults" if state.backup_lines else "defaults"
         where = f"{namespace}/{names.FLAGS_CONFIGMAP}"
         typer.echo(f"sandberth: there is no ConfigMap {where}: all flags have their {values}", err=True)
     for problem in reading.problems:
         typer.echo(f"sandberth: {printable(problem.summary)}; the operator keeps the last good value", err=True)
     for key in reading.unknown:
         typer.echo(f"sandberth: {printable(key)} is not a known flag{suggestion(key)}", err=True)
-    for warning in filter(None, (reading.warning, *state.warnings)):
+    for warning in filter(None, (reading.warning, *reading.without_effect.values(), *state.warnings)):
         typer.echo(f"sandberth: {warning}", err=True)
     flags = described(state, reading)
     document = {
@@ -131,10 +131,10 @@ def show_flags(
 
 def described(state: State, reading: "Reading") -> list[dict[str, Any]]:
     """Return the value, default, source and meaning of every flag as a JSON object."""
-    from sandberth.flags import NEEDS_ACCOUNTING, Flags  # noqa: PLC0415
+    from sandberth.flags import Flags  # noqa: PLC0415
 
-    values = reading.flags.by_key()
-    defaults = Flags().by_key()
+    values = reading.flags.in_force()
+    defaults = reading.defaults.by_key()
     data = state.data
     problems = {problem.key: problem for problem in reading.problems}
     flags: list[dict[str, Any]] = []
@@ -146,13 +146,13 @@ def described(state: State, reading: "Reading") -> list[dict[str, Any]]:
             flag |= {"value": state.last_good.get(key), "source": Source.LAST_GOOD.value}
             flag["problem"] = {"value": problem.value, "message": problem.message}
         if source is Source.INACTIVE:
-            flag["reason"] = NEEDS_ACCOUNTING
+            flag["reason"] = reading.flags.inactive()[key]
         flags.append({**flag, "meaning": definition.description})
     return flags
 
 
 def _source_of(key: str, data: Mapping[str, str], reading: "Reading") -> Source:
-    if key in reading.inactive:
+    if key in reading.flags.inactive():
         return Source.INACTIVE
     if key in data:
         return Source.CONFIGMAP
@@ -170,7 +170,10 @@ def _row(flag: Mapping[str, Any]) -> tuple[Cell, ...]:
 def _reading(state: State) -> "Reading":
     from sandberth.flags import read_configmap  # noqa: PLC0415
 
-    return read_configmap(state.body, installed_lines=state.installed_lines)
+    # The last good value of an invalid flag decides whether the flags that need it are active.
+    published = read_configmap({"data": state.last_good}, installed_lines=state.backup_lines)
+    last_good = published.flags if state.last_good else None
+    return read_configmap(state.body, last_good, installed_lines=state.backup_lines)
 
 
 @app.command("set")
@@ -235,18 +238,31 @@ def _apply(
     changes: dict[str, str | None], kubeconfig: Path | None, context: str | None, namespace: str, *, dry_run: bool
 ) -> None:
     """Write changes to the flags ConfigMap and print each old and new value. A value of None removes its key."""
-    from sandberth.flags import NEEDS_ACCOUNTING  # noqa: PLC0415
+    from sandberth.flags import annotations_of  # noqa: PLC0415
 
     before = ask(kubeconfig, context, lambda client: _write_changes(client, namespace, changes, dry_run=dry_run))
     suffix = " (dry run, nothing was changed)" if dry_run else ""
     data = {key: value for key, value in (before.data | changes).items() if value is not None}
-    after = replace(before, body={**(before.body or {}), "data": data, "binaryData": None})
+    annotations = {**annotations_of(before.body), **_annotation_changes(before, changes)}
+    after = replace(before, body={"metadata": {"annotations": annotations}, "data": data})
     for key in changes:
         was = _reported_value(key, before)
         now = _reported_value(key, after)
         typer.echo(printable(f"{key}: {was} -> {now}" if was != now else f"{key}: {now} already") + suffix)
-    for key in sorted(_reading(after).inactive - _reading(before).inactive):
-        typer.echo(f"sandberth: {key} becomes inactive: {NEEDS_ACCOUNTING}", err=True)
+    was_inactive = _reading(before).flags.inactive()
+    for key, reason in _reading(after).flags.inactive().items():
+        if key in changes:
+            typer.echo(f"sandberth: {key} has no effect: {reason}", err=True)
+        elif key not in was_inactive:
+            typer.echo(f"sandberth: {key} becomes inactive: {reason}", err=True)
+
+
+def _annotation_changes(state: State, changes: Mapping[str, str | None]) -> dict[str, str]:
+    """Return the annotations to write, because unsetting a flag also undoes an edit of its installed value."""
+    from sandberth.kube.resources.flagedits import restored_annotation  # noqa: PLC0415
+
+    unset = [key for key, value in changes.items() if value is None]
+    return restored_annotation(state.body, state.backup_lines, unset)
 
 
 def _reported_value(key: str, state: State) -> str:
@@ -269,9 +285,10 @@ async def _write_changes(
     for _ in range(_ATTEMPTS):
         state = await _read_configmaps(client, namespace)
         data = {key: value for key, value in changes.items() if value != state.data.get(key)}
-        if not data:
+        annotations = _annotation_changes(state, changes)
+        if not data and not annotations:
             return state
-        metadata: dict[str, str] = {"name": names.FLAGS_CONFIGMAP, "namespace": namespace}
+        metadata: dict[str, Any] = {"name": names.FLAGS_CONFIGMAP, "namespace": namespace, "annotations": annotations}
         try:
             if state.body is None:
                 body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}
@@ -297,22 +314,21 @@ async def _write_changes(
 
 
 async def _state(client: "Client", namespace: str) -> State:
-    """Read the flags ConfigMap, warnings about it, and the values that the operator uses instead of invalid ones."""
+    """Read the flags, with warnings about their ConfigMap."""
     from sandberth.cli.doctor.checks.reading import read_stray_flags  # noqa: PLC0415
-    from sandberth.cli.doctor.checks.settings import lost_annotation, stray_flags  # noqa: PLC0415
-    from sandberth.cli.flags.lastgood import read_last_good  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.settings import edited_defaults, lost_annotation, stray_flags  # noqa: PLC0415
 
     state = await _read_configmaps(client, namespace)
     warnings = [stray_flags(found_in, namespace) for found_in in await read_stray_flags(client, namespace)]
-    warnings += lost_annotation(state.body, state.installed_lines)
-    if state.body is not None and (problems := _reading(state).problems):
-        state = replace(state, last_good=await read_last_good(client, state.body, problems))
+    warnings += lost_annotation(state.body, state.backup_lines)
+    warnings += edited_defaults(state.body, state.backup_lines)
     return replace(state, warnings=tuple(f"{each.message}; {each.fix}" for each in warnings))
 
 
 async def _read_configmaps(client: "Client", namespace: str) -> State:
+    from sandberth.cli.flags.lastgood import read_last_good  # noqa: PLC0415
     from sandberth.kube.api.errors import ApiError  # noqa: PLC0415
-    from sandberth.kube.api.installedflags import read_installed_flags  # noqa: PLC0415
+    from sandberth.kube.api.installedflags import read_backup  # noqa: PLC0415
     from sandberth.kube.api.paths import configmap_path  # noqa: PLC0415
 
     try:
@@ -321,7 +337,10 @@ async def _read_configmaps(client: "Client", namespace: str) -> State:
         if not error.is_absence:
             raise
         body = None
-    return State(body, await read_installed_flags(client, namespace, body))
+    state = State(body, await read_backup(client, namespace))
+    if state.body is not None and (problems := _reading(state).problems):
+        state = replace(state, last_good=await read_last_good(client, state.body, problems))
+    return state
 
 
 def _reject_options_before(call: typer.Context) -> None:

@@ -151,7 +151,7 @@ class NodeTable:
             "nodes": [_entry(row) for row in rows],
             "pools": [pool._asdict() for pool in _pools(snapshot)],
             "summary": _summary(rows),
-            "flags": snapshot.state.flags.by_key(),
+            "flags": snapshot.state.flags.in_force(),
         }
         print_answer(self._output, (), (), document, (f"node/{row.name}" for row in rows))
 

@@ -38,7 +38,8 @@ class State:
     stores: Stores = field(default_factory=Stores)
     fleet: Fleet = field(default_factory=lambda: Fleet(Ledger()))
     flags: Flags = field(default_factory=Flags)
-    ignored_flags: tuple[str, ...] = ()  # Messages about the invalid values and unknown keys in the flags ConfigMap.
+    flag_defaults: Flags = field(default_factory=Flags)  # The values of flags that are not set.
+    ignored_flags: tuple[str, ...] = ()  # Messages about what is wrong or without effect in the flags ConfigMap.
     events: Events = field(default_factory=Events)
     pods_of: dict[str, set[str]] = field(default_factory=dict)  # Maps a Sandbox's UID to the UIDs of its Pods.
     decisions: DecisionLog = field(default_factory=DecisionLog)

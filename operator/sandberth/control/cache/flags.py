@@ -21,8 +21,9 @@ from sandberth.flags import (
     suggestion,
 )
 from sandberth.kube import names
-from sandberth.kube.api.installedflags import read_installed_flags
+from sandberth.kube.api.installedflags import read_backup
 from sandberth.kube.api.paths import configmap_path
+from sandberth.kube.resources.flagedits import edited_flags
 
 LOG = logging.getLogger(__name__)
 _UNKNOWN_FLAG = "UnknownFlag"
@@ -52,6 +53,8 @@ class FlagSource:
         self.is_read = False
         self.configmap: Mapping[str, Any] | None = None  # The ConfigMap whose flags are currently in use.
         self.installed_lines = ""  # The flag values chosen at installation, kept in case the ConfigMap loses them.
+        self._reading = Reading(state.flags)
+        self._edited: Mapping[str, str] = {}  # A message for each installed value that differs from its backup.
         # Wakes the task that publishes the flags in force, after each read of the flags ConfigMap.
         self.needs_publishing = asyncio.Event()
         self._update_metric(state.flags)
@@ -70,12 +73,16 @@ class FlagSource:
         api = self._state.api
         namespace = self._state.settings.namespace
         body = await api.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
+        backup_lines = await read_backup(api.client, namespace)
         if not self.installed_lines:
-            self.installed_lines = await read_installed_flags(api.client, namespace, body)
+            self.installed_lines = backup_lines
         # If the watch delivered the ConfigMap during this read, a "not found" response is outdated and is ignored.
         is_outdated = body is None and self.version != version_before
         if not is_outdated:
             self.observe(body)
+        # An upgrade changes the annotation just before its backup, so comparing them at each event would warn falsely.
+        self._edited = edited_flags(self.configmap, backup_lines)
+        self._report_problems(self.configmap, self._reading)
         self.needs_publishing.set()
 
     def observe(self, body: Mapping[str, Any] | None) -> None:
@@ -91,13 +98,17 @@ class FlagSource:
         self.installed_lines = annotations_of(body).get(INSTALLED_ANNOTATION, self.installed_lines)
         last_good = self._state.flags if self.is_read else None
         reading = read_configmap(body, last_good, installed_lines=self.installed_lines)
+        if reading.defaults != self._reading.defaults:
+            self._edited = {}
+        self._reading = reading
+        self._state.flag_defaults = reading.defaults
         self.configmap = body
         self.is_read = True
         self.needs_publishing.set()
         self.problem_counts = {names.INVALID_FLAG: len(reading.problems), _UNKNOWN_FLAG: len(reading.unknown)}
         self._report_problems(body, reading)
         if reading.flags != self._state.flags:
-            LOG.info("Effective flags: %s", reading.flags.by_key())
+            LOG.info("Effective flags: %s", reading.flags.in_force())
             self._state.flags = reading.flags
             self._update_metric(reading.flags)
             self._changed()
@@ -118,6 +129,7 @@ class FlagSource:
 
     def _report_problems(self, body: Mapping[str, Any] | None, reading: Reading) -> None:
         ignored = _warnings_about_ignored_keys(reading)
+        ignored += [_Warning("FlagDefaultEdited", key, message) for key, message in self._edited.items()]
         self._state.ignored_flags = tuple(warning.message for warning in ignored)
         warnings = ignored + _warnings_about_values_in_force(reading)
         for warning in warnings:
@@ -144,12 +156,12 @@ class FlagSource:
 
     def _update_metric(self, flags: Flags) -> None:
         self._state.metrics.flag.clear()
-        for key, value in flags.by_key().items():
+        for key, value in flags.in_force().items():
             self._state.metrics.flag.labels(key, value).set(1)
 
 
 def _warnings_about_ignored_keys(reading: Reading) -> list[_Warning]:
-    in_force = reading.flags.by_key()
+    in_force = reading.flags.in_force()
     warnings: list[_Warning] = []
     for problem in reading.problems:
         message = problem.event_message(in_force[problem.key])
@@ -160,6 +172,7 @@ def _warnings_about_ignored_keys(reading: Reading) -> list[_Warning]:
         for problem in reading.problems
         if problem.meant_percent is not None
     ]
+    warnings += [_Warning("FlagWithoutEffect", key, message) for key, message in reading.without_effect.items()]
     if reading.unknown:
         keys = ", ".join(short(key) + suggestion(key) for key in reading.unknown[:_MAX_UNKNOWN_KEYS_SHOWN])
         omitted = len(reading.unknown) - _MAX_UNKNOWN_KEYS_SHOWN
@@ -170,7 +183,7 @@ def _warnings_about_ignored_keys(reading: Reading) -> list[_Warning]:
 
 
 def _warnings_about_values_in_force(reading: Reading) -> list[_Warning]:
-    in_force = reading.flags.by_key()
+    in_force = reading.flags.in_force()
     warnings = [
         _Warning("FlagReturnedToDefault", key, f"{key} is not set any more and is back at {in_force[key]}")
         for key in reading.returned

@@ -53,12 +53,14 @@ async def _publish(state: State, source: FlagSource) -> bool:
     if status is None:
         return False
     await _restore_installed_annotation(state, source)
-    values = state.flags.by_key()
+    values = state.flags.in_force()
+    inactive = [f"{key}: {reason}" for key, reason in state.flags.inactive().items()]
     published = status.get("data") or {}
     version = "" if source.configmap is None else source.configmap["metadata"]["resourceVersion"]
     annotations = {
         names.OBSERVED_VERSION_ANNOTATION: version,
         names.IGNORED_FLAGS_ANNOTATION: "\n".join(state.ignored_flags) or None,
+        names.INACTIVE_FLAGS_ANNOTATION: "\n".join(inactive) or None,
     }
     is_annotated = all(annotations_of(status).get(key) == value for key, value in annotations.items())
     if published != values or not is_annotated:

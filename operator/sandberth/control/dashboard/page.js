@@ -190,7 +190,8 @@ function drawFlags(flags, ignored, view) {
   $("flag-rows").replaceChildren(...flags.map(flag => {
     const tr = make("tr"); tr.setAttribute("role", "row");
     const th = make("th"); th.scope = "row"; th.setAttribute("role", "rowheader"); th.append(make("code", "", flag.key));
-    const cells = [make("td", flag.value === flag.default ? "" : "changed"), make("td", "quiet"), make("td", "quiet", flag.meaning)];
+    const meaning = flag.reason ? `${flag.meaning} (inactive: ${flag.reason})` : flag.meaning;
+    const cells = [make("td", flag.value === flag.default ? "" : "changed"), make("td", "quiet"), make("td", "quiet", meaning)];
     cells[0].append(make("code", "", flag.value)); cells[1].append(make("code", "", flag.default));
     for (const td of cells) td.setAttribute("role", "cell");
     tr.append(th, ...cells); return tr;

@@ -62,12 +62,13 @@ class Page:
             spread=self._spread(),
             history=self._history.values(),
             flags=state.flags,
+            flag_defaults=state.flag_defaults,
             ignored_flags=state.ignored_flags,
             entries=state.decisions.newest_first(),
             history_interval_seconds=INTERVAL_SECONDS,
         )
         if process.role == "scoring":
-            document.update(scoring_fields(state.fleet, state.flags))
+            document.update(scoring_fields(state.fleet, state.flags, state.flag_defaults))
         return msgspec.json.encode(document)
 
     def _spread(self) -> Spread:

@@ -5,7 +5,7 @@ may lack permission to read Sandboxes.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,8 +19,12 @@ from sandberth.flags import Flags
 from sandberth.kube.names import FreshReason
 
 _MAX_STALE_NAMES = 20
-_SCORING_FLAGS = ("best-of-k-sample-size", "best-of-k-max-overcommit")
-_FLAG_DEFAULTS = Flags().by_key()
+_SCORING_FLAGS = (
+    "best-of-k-sample-size",
+    "best-of-k-max-overcommit",
+    "best-of-k-image-locality",
+    "best-of-k-target-load",
+)
 _FLAG_MEANINGS = {(field.alias or name): (field.description or "") for name, field in Flags.model_fields.items()}
 
 
@@ -55,6 +59,7 @@ def snapshot(
     spread: Spread,
     history: Iterable[float | None],
     flags: Flags,
+    flag_defaults: Flags,
     entries: Iterable[Entry],
     history_interval_seconds: float,
     pools: Iterable[PoolRow] = (),
@@ -87,7 +92,7 @@ def snapshot(
             "history": list(history),
         },
         "view": flags.mode.value,
-        "flags": _flags(flags.by_key()),
+        "flags": _flags(flags, flag_defaults),
         "ignoredFlags": list(ignored_flags),
         "nodes": {"fields": FIELDS, "rows": [tuple(row) for row in rows]},
         "pools": [pool._asdict() for pool in pools],
@@ -95,13 +100,12 @@ def snapshot(
     }
 
 
-def scoring_fields(fleet: Fleet, flags: Flags) -> dict[str, Any]:
-    """Return the dashboard fields specific to `sandberth scores`, which counts all Pods and uses only two flags."""
+def scoring_fields(fleet: Fleet, flags: Flags, flag_defaults: Flags) -> dict[str, Any]:
+    """Return the dashboard fields specific to `sandberth scores`, which counts all Pods and uses only some flags."""
     accounts = [node.account for node in fleet.nodes.values()]
-    used_flags = {key: value for key, value in flags.by_key().items() if key in _SCORING_FLAGS}
     return {
         "view": AccountingMode.RECONCILED.value,
-        "flags": _flags(used_flags),
+        "flags": [flag for flag in _flags(flags, flag_defaults) if flag["key"] in _SCORING_FLAGS],
         "pods": {
             "byNode": {account.node_name: len(account.allocations) for account in accounts},
             "inProgress": sum(account.in_progress for account in accounts),
@@ -109,11 +113,16 @@ def scoring_fields(fleet: Fleet, flags: Flags) -> dict[str, Any]:
     }
 
 
-def _flags(values: Mapping[str, str]) -> list[dict[str, str]]:
-    return [
-        {"key": key, "value": value, "default": _FLAG_DEFAULTS[key], "meaning": _FLAG_MEANINGS[key]}
-        for key, value in values.items()
-    ]
+def _flags(flags: Flags, flag_defaults: Flags) -> list[dict[str, str]]:
+    defaults = flag_defaults.by_key()
+    inactive = flags.inactive()
+    rows = []
+    for key, value in flags.in_force().items():
+        row = {"key": key, "value": value, "default": defaults[key], "meaning": _FLAG_MEANINGS[key]}
+        if key in inactive:
+            row["reason"] = inactive[key]
+        rows.append(row)
+    return rows
 
 
 def _placement(entry: Entry) -> dict[str, Any]:

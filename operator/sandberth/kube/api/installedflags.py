@@ -17,6 +17,11 @@ async def read_installed_flags(client: Client, namespace: str, flags: Mapping[st
     """
     if (lines := annotations_of(flags).get(INSTALLED_ANNOTATION)) is not None:
         return lines
+    return await read_backup(client, namespace)
+
+
+async def read_backup(client: Client, namespace: str) -> str:
+    """Return the backup of the installed values as lines of KEY=VALUE, or "" if there is none."""
     body = await read_optional_configmap(client, namespace, names.INSTALLED_FLAGS_CONFIGMAP) or {}
     return "".join(f"{key}={value}\n" for key, value in sorted((body.get("data") or {}).items()))
 

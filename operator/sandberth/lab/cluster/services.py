@@ -14,6 +14,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from random import Random
 
+from sandberth.flags import read_configmap
 from sandberth.kube import names
 from sandberth.kube.api.tls import client_context
 from sandberth.lab.cluster import processes
@@ -168,10 +169,11 @@ def get(cluster: LocalCluster, name: str, path: str) -> tuple[int, str]:
 def set_flags(cluster: LocalCluster, flags: Mapping[str, str]) -> None:
     """Patch the ConfigMap, and return when the operator has applied the flags. Raises ClusterError."""
     patch = json.dumps({"data": dict(flags)})
-    run_kubectl(
-        cluster, "-n", names.NAMESPACE, "patch", "configmap", names.FLAGS_CONFIGMAP, "--type=merge", "-p", patch
-    )
-    wanted = {f'sandberth_flag{{key="{key}",value="{value}"}} 1.0' for key, value in flags.items()}
+    configmap = ("-n", names.NAMESPACE, "configmap", names.FLAGS_CONFIGMAP)
+    patched = run_kubectl(cluster, "patch", *configmap, "--type=merge", "-p", patch, "--output=json")
+    # A switch whose prerequisite is not met stays off.
+    in_force = read_configmap(json.loads(patched)).flags.in_force()
+    wanted = {f'sandberth_flag{{key="{key}",value="{in_force[key]}"}} 1.0' for key in flags}
     if not wait_until(lambda: wanted <= set(metrics(cluster).splitlines()), _READY_SECONDS):
         raise ClusterError(f"the operator has not applied the flags after {_READY_SECONDS:.0f} s")
 

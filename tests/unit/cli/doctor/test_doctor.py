@@ -111,7 +111,9 @@ def test_doctor_finds_no_problem_on_a_local_cluster_whose_programs_run_as_proces
 def test_doctor_accepts_id_reconciliation_as_accounting() -> None:
     data = {"sandbox-placement-optimistic-resource-accounting": "off", "sandbox-placement-id-reconciliation": "on"}
 
-    assert findings(flags=SHIPPED_FLAGS | {"data": data}) == []
+    [found] = findings(flags=SHIPPED_FLAGS | {"data": data})
+
+    assert "accounting=false has no effect" in found.message
 
 
 def without(mapping: Any, name: str, value: Any) -> dict[str, Any]:
@@ -201,7 +203,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
             {"flags": SHIPPED_FLAGS | {"data": {"sandbox-placement-optimistic-resource-accounting": "false"}}},
             "warning",
             "flags",
-            "the memory ceiling is off too",
+            "bursts pile up",
             "flags set sandbox-placement-optimistic-resource-accounting=true",
         ),
         ({"flags": ABSENT}, "warning", "flags", "accounting is off", "accounting=true"),

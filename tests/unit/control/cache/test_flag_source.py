@@ -133,7 +133,7 @@ async def test_dashboard_shows_invalid_values_and_unknown_keys_until_they_are_co
 
     source.observe(a_configmap(5, best_of_k_memory_score="enabled", alpha="70"))
     shown = json.loads(page.compose())["ignoredFlags"]
-    source.observe(a_configmap(6, best_of_k_memory_score="true"))
+    source.observe(a_configmap(6, best_of_k_memory_score="false"))
 
     assert shown == [
         "best-of-k-memory-score=enabled: must be one of true, false, 1, 0, yes, no, on, off; it stays at false",
@@ -147,3 +147,15 @@ async def test_fraction_for_a_percentage_gets_advice_beside_the_released_message
 
     assert "best-of-k-alpha=0.5: must be a whole number; it stays at 50" in caplog.text
     assert "best-of-k-alpha=0.5: must be a whole number from 0 to 10000, in percent, so write 50" in caplog.text
+
+
+async def test_dashboard_shows_installed_values_as_defaults_and_why_a_flag_is_inactive(harness, source) -> None:
+    page = Page(harness.state, role=str, leader=str, queues=lambda: Queues(0, 0))
+    source.installed_lines = "best-of-k-alpha=7"
+
+    source.observe(a_configmap(5, best_of_k_memory_score="true"))
+
+    shown = {flag["key"]: flag for flag in json.loads(page.compose())["flags"]}
+    assert shown["best-of-k-alpha"]["value"] == shown["best-of-k-alpha"]["default"] == "7"
+    assert shown["best-of-k-memory-score"]["value"] == "false"
+    assert "needs optimistic accounting" in shown["best-of-k-memory-score"]["reason"]

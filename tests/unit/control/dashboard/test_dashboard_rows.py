@@ -47,6 +47,7 @@ def a_snapshot(fleet: Fleet, decisions: DecisionLog | None = None) -> dict[str, 
         spread=spread_of(shares_of(fleet)),
         history=ImbalanceHistory().values(),
         flags=Flags(),
+        flag_defaults=Flags(),
         entries=(decisions or DecisionLog()).newest_first(),
         history_interval_seconds=5.0,
     )

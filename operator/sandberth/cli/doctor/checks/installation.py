@@ -63,7 +63,7 @@ class Installation:
     local_pids: Mapping[str, int] = field(default_factory=dict)  # The running programs of a local cluster, by name.
     definition_names: Sequence[str] | Unread = ()  # The names of all CRDs in the cluster.
     stray_flags: Sequence[str] = ()  # Namespaces other than the operator's that contain a flags ConfigMap.
-    installed_flags: str = ""  # The flag values chosen at installation, as lines of KEY=VALUE.
+    installed_flags: str = ""  # The backup of the flag values chosen at installation, as lines of KEY=VALUE.
     namespaces: Sequence[Object] = ()
     pools: Sequence[Object] | Unread = ()  # There are no pools if the SandboxPool CRD is not installed.
     scheduler: Object | Unread = _ABSENT

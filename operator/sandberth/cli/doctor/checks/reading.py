@@ -9,7 +9,7 @@ from sandberth.cli.doctor.checks.shipped import POOL_CRD, Shipped
 from sandberth.kube import names
 from sandberth.kube.api.client import Client, decoded
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.installedflags import read_installed_flags
+from sandberth.kube.api.installedflags import read_backup
 from sandberth.kube.api.listing import METADATA_LIST, list_objects, pages
 from sandberth.kube.api.paths import (
     capacity_path,
@@ -67,7 +67,6 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
     accounts = [names.OPERATOR_SERVICE_ACCOUNT]
     accounts += [names.REPORTER_SERVICE_ACCOUNT] if not isinstance(reporter, Unread) else []
     accounts += [names.API_REPORTER_SERVICE_ACCOUNT] if not isinstance(api_reporter, Unread) else []
-    flags = None if isinstance(found["flags"], Unread) else found["flags"]
     return Installation(
         namespace=namespace,
         server=server,
@@ -76,7 +75,7 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         api_reporter=api_reporter,
         local_pids=programs_of_cluster(client.access.server),
         rights=await _rights(client, namespace, shipped.rights(*accounts)),
-        installed_flags=await read_installed_flags(client, namespace, flags),
+        installed_flags=await read_backup(client, namespace),
         stray_flags=await read_stray_flags(client, namespace),
         namespaces=await _namespaces(client, namespace),
         pools=await _pools(client, found["definitions"][POOL_CRD]),

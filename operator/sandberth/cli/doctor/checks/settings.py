@@ -10,10 +10,11 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.flags import INSTALLED_ANNOTATION, OVERCOMMIT, Reading, low_overcommit, read_configmap, short, suggestion
 from sandberth.kube.names import FLAGS_CONFIGMAP, HOST_FEATURES_ANNOTATION
 from sandberth.kube.podbuilding.template import HOST_FEATURES, parse_host_features
+from sandberth.kube.resources.flagedits import edited_flags
 
 WITHOUT_CONFIGMAP = "all flags have their installed values or defaults"
 _OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
-_ACCOUNTING_OFF = "accounting is off, so bursts pile up on few nodes, and the memory ceiling is off too"
+_ACCOUNTING_OFF = "accounting is off, so bursts pile up on few nodes"
 
 
 def check_flags(installation: Installation) -> Iterator[Finding]:
@@ -32,6 +33,9 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
         )
     if reading.warning:
         yield warning(check, reading.warning, f"sandberth flags set {OVERCOMMIT}=PERCENT")
+    for key, message in reading.without_effect.items():
+        yield warning(check, message, f"set what it needs, or sandberth flags unset {key}")
+    yield from edited_defaults(body, installation.installed_flags)
     lost = list(lost_annotation(body, installation.installed_flags))
     yield from lost or _accounting_off(reading)
     for namespace in installation.stray_flags:
@@ -62,6 +66,11 @@ def lost_annotation(body: Object | None, installed_lines: str) -> Iterator[Findi
             f"{_ACCOUNTING_OFF}: the ConfigMap lacks {INSTALLED_ANNOTATION}",
             f"sandberth flags set {_OPTIMISTIC}=true best-of-k-projected-usage=true",
         )
+
+
+def edited_defaults(body: Object | None, backup_lines: str) -> Iterator[Finding]:
+    for key, message in edited_flags(body, backup_lines).items():
+        yield warning("flags", message, f"sandberth flags unset {key} restores the annotation")
 
 
 def stray_flags(found_in: str, installed_in: str) -> Finding:
