@@ -357,4 +357,4 @@ async def test_warm_pod_on_a_silent_node_is_claimed_once_the_other_nodes_load_ou
 
     await harness.step(harness.apply(**SPEC))
 
-    assert ("create" not in harness.api.verbs()) == starts_warm
+    assert (harness.status().get("podName") == harness.warm) == starts_warm
