@@ -17,7 +17,7 @@ RUNNING_SUMS = (
     "optimistic.in_progress_memory",
     "requested",
     "burst_memory",
-    "sandbox_memory",
+    "usage",
     "placed",
     "others",
 )

@@ -11,7 +11,7 @@ from typing import Protocol, TypeGuard
 from sandberth.control.cache.accounting import allocation_of, image_use_of, nomination_of, report_of, start_of
 from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.cluster import State
-from sandberth.core.accounting.usage import SETTLED_AFTER_SECONDS
+from sandberth.core.accounting.measuring import SETTLED_AFTER_SECONDS
 from sandberth.core.nodes.facts import NodeSettings
 from sandberth.core.nodes.report import DEFAULT_INTERVAL_SECONDS
 from sandberth.core.placement.fleet import Node as FleetNode

@@ -9,11 +9,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from math import inf
-from types import MappingProxyType
 from typing import NamedTuple
 
 from sandberth.core.accounting.modes import AccountingMode, corrected_sum
-from sandberth.core.accounting.shares import Shares
+from sandberth.core.accounting.profiles import Profile, Resource, profile_of
+from sandberth.core.accounting.usagesums import UsageSums, unshared_sums
 from sandberth.core.nodes.facts import Allocatable
 from sandberth.core.nodes.report import Freshness, Report
 from sandberth.core.resources import ANY_ADDRESS, ZERO, Requests, Resources
@@ -23,14 +23,6 @@ ZOMBIE_AFTER_REPORTS = 3
 NOTHING_ALLOCATABLE = Allocatable()
 # The score counts a sandbox with at least this much CPU, as kube-scheduler does, so that each makes its node fuller.
 MIN_SCORED_CPU = 100
-
-
-def expected_use(reserved: int, burst: int, share: float) -> int:
-    """Return the memory that a Sandbox is expected to use once it works: `share` times what it reserves.
-
-    Its limit, which is `burst` above the reservation, caps that.
-    """
-    return min(round(share * reserved), reserved + burst)
 
 
 class AllocationState(Enum):
@@ -78,27 +70,25 @@ class Allocation:
     optimistically_removed: bool = False  # The optimistic load no longer includes the Pod, so its end changes nothing.
     warm: bool = False  # A warm Pod belongs to a pool, and no Sandbox has claimed it.
     by_extender: bool = False  # The Pod belongs to the scheduler that asks the extender.
-    # `usage.py` estimates the Pod's memory use from the remaining fields.
+    # The remaining fields serve to estimate the Pod's usage.
     namespace: str = ""
     running_since_s: float = inf  # When a measurement first included it.
     settled: bool = False  # Whether it has run long enough for its measured use to be trusted. Until then it is young.
-    used_memory: int = 0  # As last measured.
-    memory_share: float = 1.0  # While it is young, it is expected to use this multiple of its reserved memory.
+    used: dict[Resource, int] = field(default_factory=dict)  # As last measured.
+    taught: dict[Resource, int] = field(default_factory=dict)  # What it has last added to `Evidence.YOUNG`.
+    profile: Profile = field(init=False)
 
-    @property
-    def memory_limit(self) -> int:
-        return self.nominal.memory_bytes + self.requests.memory_burst_bytes
+    def __post_init__(self) -> None:
+        self.set_size(self.nominal, self.requests)
+
+    def set_size(self, nominal: Resources, requests: Requests) -> None:
+        self.nominal = nominal
+        self.requests = requests
+        self.profile = profile_of(self.namespace, nominal, requests)
 
     @property
     def is_young(self) -> bool:
         return not self.settled and not self.warm
-
-    @property
-    def estimated_memory(self) -> int:
-        if not self.is_young:
-            return self.used_memory
-        expected = expected_use(self.nominal.memory_bytes, self.requests.memory_burst_bytes, self.memory_share)
-        return max(self.used_memory, expected)
 
     @property
     def create_is_unanswered(self) -> bool:
@@ -165,6 +155,10 @@ class ScoreSums:
     padding_cpu: int = 0
     warm_padding_cpu: int = 0
 
+    @property
+    def warm(self) -> Resources:
+        return Resources(self.warm_cpu, self.warm_memory)
+
     def count(self, allocation: Allocation, sign: int) -> None:
         padding = sign * max(0, MIN_SCORED_CPU - allocation.nominal.cpu_millicores)
         self.padding_cpu += padding
@@ -202,15 +196,12 @@ class OptimisticSums:
 
 
 class Measurement(NamedTuple):
-    """Holds the last usage that a node has reported, and what `usage.py` has concluded from it."""
+    """Holds the last usage that a node has reported."""
 
     used: Resources = ZERO
     fresh_until_s: float = -inf  # After this time, nodes with a fresh measurement are preferred.
     counts_until_s: float = -inf  # After this time, estimates ignore the measurement.
     active_cpu: int = 0  # What the node held then, without warm Pods.
-    sandbox_memory: Mapping[str, int] = MappingProxyType({})  # By attempt ID.
-    other_memory: int = 0  # The used memory that belongs to no sandbox.
-    shares: Shares = Shares()  # How much of their reserved memory the Sandboxes of each namespace use.
 
 
 @dataclass(slots=True)
@@ -260,7 +251,7 @@ class Account:
     held_cpu: int = 0
     held_memory: int = 0
     burst_memory: int = 0  # How far the limits of Sandboxes and warm Pods exceed their requests.
-    sandbox_memory: int = 0  # What Sandboxes and warm Pods are estimated to use.
+    usage: dict[Resource, UsageSums] = field(default_factory=unshared_sums)
     requested: RequestSums = field(default_factory=RequestSums)
     score: ScoreSums = field(default_factory=ScoreSums)
     optimistic: OptimisticSums = field(default_factory=OptimisticSums)
@@ -374,8 +365,7 @@ class Account:
         if allocation.counts_optimistically:
             self.optimistic_add(nominal - allocation.nominal)
         self._count(allocation, -1)
-        allocation.nominal = nominal
-        allocation.requests = requests
+        allocation.set_size(nominal, requests)
         self._count(allocation, 1)
         self.changes += 1
 
@@ -392,16 +382,10 @@ class Account:
         allocation.settled = False
         self._count(allocation, 1)
 
-    def set_memory(self, allocation: Allocation, *, used: int, settled: bool) -> None:
-        self.sandbox_memory -= allocation.estimated_memory
-        allocation.used_memory = used
-        allocation.settled = settled
-        self.sandbox_memory += allocation.estimated_memory
-
-    def set_memory_share(self, allocation: Allocation, share: float) -> None:
-        self.sandbox_memory -= allocation.estimated_memory
-        allocation.memory_share = share
-        self.sandbox_memory += allocation.estimated_memory
+    def inherit_usage(self, claimed: Allocation, warm: Allocation) -> None:
+        self._count(claimed, -1)
+        claimed.used = warm.used | claimed.used
+        self._count(claimed, 1)
 
     def take_report(self, report: Report, now_s: float) -> None:
         """Replace the node's last report, and reset the count of creates and deletes since that report."""
@@ -487,7 +471,11 @@ class Account:
             return
         self.score.count(allocation, sign)
         self.burst_memory += sign * allocation.requests.memory_burst_bytes
-        self.sandbox_memory += sign * allocation.estimated_memory
+        for resource, sums in self.usage.items():
+            change = sums.add if sign > 0 else sums.remove
+            change(
+                allocation.profile, allocation.used.get(resource, 0), settled=allocation.settled, warm=allocation.warm
+            )
         if allocation.warm:
             self.warm += sign
         else:

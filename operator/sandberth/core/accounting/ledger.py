@@ -37,7 +37,7 @@ from sandberth.core.accounting.account import (
     AllocationState,
     Reservation,
 )
-from sandberth.core.accounting.usage import Usage
+from sandberth.core.accounting.measuring import Usage
 from sandberth.core.errors import LedgerError
 from sandberth.core.nodes.report import Report
 from sandberth.core.resources import Requests, Resources
@@ -91,7 +91,7 @@ class Ledger:
             return account
         if (previous := self._node_uids.get(node_name)) is not None:
             self.node_vanished(previous)
-        account = Account(node_uid, node_name)
+        account = Account(node_uid, node_name, usage=self.usage.new_sums())
         self._accounts[node_uid] = account
         self._node_uids[node_name] = node_uid
         for allocation in self._without_node.pop(node_name, {}).values():
@@ -103,7 +103,7 @@ class Ledger:
         account = self._accounts.pop(node_uid, None)
         if account is None:
             return
-        self.usage.memory.forget(node_uid)
+        self.usage.forget_node(node_uid)
         if self._node_uids.get(account.node_name) == node_uid:
             del self._node_uids[account.node_name]
         if account.allocations:
@@ -235,7 +235,7 @@ class Ledger:
         if account is None:
             return
         if claimed.attempt_id is not None:
-            account.set_memory(claimed, used=max(claimed.used_memory, former.used_memory), settled=False)
+            account.inherit_usage(claimed, former)
         if claimed.counts_optimistically:
             account.optimistic_add(claimed.nominal)
 
@@ -274,8 +274,6 @@ class Ledger:
                 # The report may have been applied before the Pods were known.
                 account.last_report.score = replace(account.score)
                 self.usage.measure(account, account.report, account.last_report.seen_at_s)
-        for account in self._accounts.values():
-            self.usage.renew_expectations(account)
 
     def _apply_listing(self, account: Account, report: Report) -> None:
         reported_only: dict[str, Resources] = {}
@@ -342,9 +340,10 @@ class Ledger:
     def _add_allocation(self, pod: PodAllocation, attempt_id: str | None, *, from_cache: bool) -> Allocation:
         state = AllocationState.OBSERVED if from_cache else AllocationState.RESERVED
         key = attempt_id or pod.pod_uid
-        allocation = Allocation(key, attempt_id, pod.node_name, pod.nominal, pod.requests, pod.starting, state)
+        allocation = Allocation(
+            key, attempt_id, pod.node_name, pod.nominal, pod.requests, pod.starting, state, namespace=pod.namespace
+        )
         allocation.by_extender = pod.by_extender
-        allocation.namespace = pod.namespace
         if pod.is_old:
             allocation.running_since_s = -inf  # It settles with the first report that lists it.
         if attempt_id is not None:
@@ -357,8 +356,7 @@ class Ledger:
         if account is not None:
             account.resize(allocation, pod.nominal, pod.requests)
         else:
-            allocation.nominal = pod.nominal
-            allocation.requests = pod.requests
+            allocation.set_size(pod.nominal, pod.requests)
 
     def _move(self, allocation: Allocation, node_name: str) -> None:
         """Move an allocation to another node, and correct the optimistic accounting of both nodes."""
@@ -379,7 +377,9 @@ class Ledger:
             return
         if allocation.attempt_id is not None:
             account.remove_tombstone(allocation.attempt_id)
-            self.usage.prepare(account, allocation)
+            for resource, sums in account.usage.items():
+                if allocation.key in sums.breakdown.by_sandbox:  # The report came before the Pod.
+                    allocation.used[resource] = sums.breakdown.by_sandbox[allocation.key]
         account.add(allocation)
 
     def _remove_from_node(self, allocation: Allocation) -> None:
@@ -455,10 +455,9 @@ class Ledger:
     def _add_reservation(
         self, attempt_id: str, reservation: Reservation, ended_pod_uid: str | None, namespace: str
     ) -> None:
-        allocation = _reserved_allocation(attempt_id, reservation, attempt_id=attempt_id)
+        allocation = _reserved_allocation(attempt_id, reservation, attempt_id=attempt_id, namespace=namespace)
         allocation.reservation = reservation
         allocation.ended_pod_uid = ended_pod_uid
-        allocation.namespace = namespace
         self._attempts[attempt_id] = allocation
         self._add_to_node(allocation)
 
@@ -478,6 +477,17 @@ class Ledger:
             self._pods.pop(allocation.pod_uid, None)
 
 
-def _reserved_allocation(key: str, reservation: Reservation, *, attempt_id: str | None) -> Allocation:
+def _reserved_allocation(
+    key: str, reservation: Reservation, *, attempt_id: str | None, namespace: str = ""
+) -> Allocation:
     node_name, nominal, requests = reservation
-    return Allocation(key, attempt_id, node_name, nominal, requests, starting=True, state=AllocationState.RESERVED)
+    return Allocation(
+        key,
+        attempt_id,
+        node_name,
+        nominal,
+        requests,
+        starting=True,
+        state=AllocationState.RESERVED,
+        namespace=namespace,
+    )

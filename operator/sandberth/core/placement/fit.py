@@ -8,6 +8,7 @@ the effective requests of all Pods. Neither sum depends on the accounting mode, 
 from dataclasses import dataclass, field
 
 from sandberth.core.accounting.account import MIN_SCORED_CPU
+from sandberth.core.accounting.profiles import Profile, profile_of
 from sandberth.core.nodes.constraints import Constraints, Rejection
 from sandberth.core.placement.fleet import Node
 from sandberth.core.resources import Requests, Resources
@@ -37,6 +38,10 @@ class Requirements:
     # Equality and hash ignore these fields, so that Sandboxes which differ only in them share one waiting queue.
     images: tuple[str, ...] = field(default=(), compare=False)
     namespace: str = field(default="", compare=False)
+    profile: Profile = field(init=False, compare=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "profile", profile_of(self.namespace, self.nominal, self.requests))
 
     @property
     def scored_cpu(self) -> int:

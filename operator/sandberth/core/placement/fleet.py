@@ -10,6 +10,7 @@ from math import inf
 
 from sandberth.core.accounting.account import Account, Allocation
 from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.accounting.usagesums import UsageSums
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Rejection
 from sandberth.core.nodes.facts import NodeFacts, NodeSettings
 from sandberth.core.nodes.health import Health, StartHistory
@@ -45,7 +46,9 @@ class Node:
 
     def with_only(self, allocations: Iterable[Allocation]) -> "Node":
         """Return a copy of this node that holds only the given allocations, to find out what would fit then."""
-        account = Account(self.facts.uid, self.facts.name, self.facts.allocatable, last_report=self.account.last_report)
+        usage = {resource: UsageSums(sums.learned, sums.breakdown) for resource, sums in self.account.usage.items()}
+        account = Account(self.facts.uid, self.facts.name, self.facts.allocatable, usage=usage)
+        account.last_report = self.account.last_report
         account.measurement = self.account.measurement
         for allocation in allocations:
             account.add(allocation)

@@ -145,5 +145,13 @@ def _with_waiter(node: Node, waiter: Waiter, parameters: Parameters) -> Node:
     """Return a copy of a node that also holds the waiting Sandbox, although it may not fit yet."""
     nominal = waiter.requirements.nominal
     requests = waiter.requirements.requests_at(node.overcommit_percent(parameters.overcommit_percent))
-    allocation = Allocation(waiter.uid, waiter.uid, node.facts.name, nominal, requests, starting=False)
+    allocation = Allocation(
+        waiter.uid,
+        waiter.uid,
+        node.facts.name,
+        nominal,
+        requests,
+        starting=False,
+        namespace=waiter.requirements.namespace,
+    )
     return node.with_only([*node.account.allocations.values(), allocation])

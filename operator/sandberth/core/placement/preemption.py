@@ -110,7 +110,15 @@ class Plan:
         requests = demand.requirements.requests_at(overcommit_percent)
         key = f"demand {len(self.victims)} {len(node.account.allocations)}"  # It only has to be unique on this node.
         attempt_id = None if demand.by_scheduler else key
-        return Allocation(key, attempt_id, node.facts.name, demand.requirements.nominal, requests, starting=False)
+        return Allocation(
+            key,
+            attempt_id,
+            node.facts.name,
+            demand.requirements.nominal,
+            requests,
+            starting=False,
+            namespace=demand.requirements.namespace,
+        )
 
     def _eviction_helps(self, node: Node, demand: Demand) -> bool:
         if not node.account.warm:

@@ -4,8 +4,10 @@ The fit check knows only what Pods reserve. These rules protect a node whose Pod
 ceiling has its own flag, and the others apply only with accounting.
 """
 
+from sandberth.core.accounting.measuring import Usage
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import Usage, expected_cpu, expected_memory
+from sandberth.core.accounting.profiles import MEMORY
+from sandberth.core.accounting.usage import expected_cpu, expected_usage
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
@@ -35,8 +37,10 @@ def exceeds_ceiling(
     if not overcommits_memory(node, added) or not parameters.has_memory_ceiling:
         return False
     account = node.account
+    used = expected_usage(account, MEMORY, now_s).high
     # The first Sandbox may cross the ceiling. Otherwise one that reserves most of a node could never start.
-    used = memory_with(node, requirements, now_s) if account.sandboxes else expected_memory(account, now_s)
+    if account.sandboxes:
+        used += account.usage[MEMORY].learned.expected(requirements.profile, now_s).high
     return used * 100 > parameters.memory_ceiling_percent * account.allocatable.memory_bytes
 
 
@@ -48,8 +52,8 @@ def lacks_unused_memory(node: Node, requirements: Requirements, parameters: Para
 
 def memory_with(node: Node, added: Requirements, now_s: float) -> int:
     """Return a node's expected memory use with one more Sandbox on it."""
-    burst = added.requests.memory_burst_bytes
-    return expected_memory(node.account, now_s, added.nominal.memory_bytes, burst, added.namespace)
+    own = node.account.usage[MEMORY].learned.expected(added.profile, now_s)
+    return expected_usage(node.account, MEMORY, now_s).likely + own.likely
 
 
 def is_busy(node: Node, usage: Usage, parameters: Parameters, now_s: float) -> bool:

@@ -7,8 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from sandberth.core.accounting.learning import MAX_NAMESPACES, Evidence, LearnedUsage
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import expected_memory
+from sandberth.core.accounting.profiles import MEMORY, Profile
+from sandberth.core.accounting.usage import expected_usage
 from sandberth.core.placement.eligibility import rejection
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests
@@ -61,9 +63,19 @@ class Cluster:
         self.now_s += 60
         self.report(*nodes)
 
+    def end_all(self, node):
+        for key in list(self.fleet.by_name(node).account.allocations):
+            self.fleet.ledger.pod_ended(key, key, node)
+        self.report(node)
+
+    def run_for(self, seconds):
+        for _ in range(seconds // 20):
+            self.now_s += 20
+            self.report()
+
     def estimate(self, node):
         verify_sums(self.fleet.ledger)
-        return expected_memory(self.fleet.by_name(node).account, self.now_s) // MIB
+        return expected_usage(self.fleet.by_name(node).account, MEMORY, self.now_s).high // MIB
 
     def takes(self, node, namespace="team"):
         """Fill a node with Sandboxes of 512Mi up to 4Gi, and return their number."""
@@ -101,15 +113,71 @@ def test_young_sandbox_is_expected_to_use_what_its_own_namespace_does_up_to_its_
     assert cluster.estimate("b") == 2048 + 1024 + 512
 
 
-def test_own_node_counts_if_the_namespace_uses_more_there_than_elsewhere():
+@with_and_without_figures
+@pytest.mark.parametrize(("waves", "seconds"), [(1, 600), (20, 40)])
+def test_next_wave_counts_with_what_the_ended_ones_used(has_figures, waves, seconds):
+    cluster = Cluster("a", has_figures=has_figures)
+    for _ in range(waves):
+        cluster.run("a", uses=2048, times=5)
+        cluster.run_for(seconds)
+        cluster.end_all("a")
+
+    assert cluster.takes("a") == 6
+
+
+def test_young_sandboxes_that_still_idle_do_not_lower_what_settled_ones_taught():
     cluster = Cluster("a", "b")
-    cluster.run("a", uses=2048, times=2)
-    cluster.run("b", uses=10, times=20)
+    cluster.run("a", uses=2048)
     cluster.settle()
+    cluster.end_all("a")
+    cluster.run("b", uses=5, times=20)
 
-    cluster.run("a", uses=0)
+    cluster.run_for(60)
 
-    assert cluster.estimate("a") == 3 * 2048
+    assert cluster.takes("a") == 6
+
+
+def test_short_jobs_that_use_little_fill_a_node_although_one_of_them_used_much():
+    cluster = Cluster("a")
+    for uses, times in [(4096, 1), (100, 20)]:
+        cluster.run("a", uses=uses, times=times)
+        cluster.run_for(40)
+        cluster.end_all("a")
+
+    assert cluster.takes("a") == 25
+
+
+def test_estimate_rises_within_a_minute_after_an_idle_hour():
+    cluster = Cluster("a", "b")
+    for uses, seconds in [(100, 3600), (2048, 60)]:
+        cluster.end_all("a")
+        cluster.run("a", uses=uses, times=5)
+        cluster.run_for(seconds)
+
+    assert cluster.takes("b") <= 8
+
+
+@pytest.mark.parametrize(("reserved", "uses", "taken"), [(64, 600, 25), (500, 2000, 6), (1024, 4096, 6)])
+def test_sandbox_teaches_only_those_of_a_nearby_size(reserved, uses, taken):
+    cluster = Cluster("a", "b")
+    cluster.run("a", uses=uses, reserved=reserved)
+    cluster.run_for(600)
+
+    assert cluster.takes("b") == taken
+
+
+def test_what_is_learned_is_bounded_and_the_sizes_of_one_namespace_push_out_no_other():
+    learned = LearnedUsage(MEMORY)
+    team = Profile("team", 100, GIB, 4 * GIB)
+    many_sizes = [Profile("other", 2**cpu, 2**memory, 2**60) for cpu in range(40) for memory in range(40)]
+    for profile in (team, *many_sizes):
+        learned.learn(profile, Evidence.SETTLED, used=2 * GIB, count=1, now_s=0)
+    assert learned.expected(team, 0).high == 2 * GIB
+    assert learned.expected(many_sizes[0], 0).high == 1
+
+    for number in range(MAX_NAMESPACES):
+        learned.learn(team._replace(namespace=str(number)), Evidence.SETTLED, used=0, count=1, now_s=0)
+    assert learned.expected(team, 0).high == GIB
 
 
 @with_and_without_figures
@@ -148,16 +216,17 @@ def test_takeover_keeps_what_was_learned_although_one_node_has_long_been_silent(
     assert cluster.estimate("b") == 2048
 
 
-def test_sandboxes_of_a_silent_node_stop_raising_the_expectation_after_ten_minutes():
+@pytest.mark.parametrize(("hours", "expected"), [(1, 2048), (3.5, 1280), (6, 512)])
+def test_what_was_learned_fades_over_hours(hours, expected):
     cluster = Cluster("silent", "b")
     cluster.run("silent", uses=2048)
     cluster.settle()
     cluster.run("b", uses=0, starting=True)
-    cluster.now_s += 601
+    cluster.now_s += 3600 * hours
 
     cluster.report("b")
 
-    assert cluster.estimate("b") == 512
+    assert cluster.estimate("b") == expected
 
 
 def test_ended_sandbox_takes_along_exactly_what_it_used():
@@ -181,6 +250,19 @@ def test_figures_that_add_up_to_more_than_the_node_uses_do_not_raise_the_estimat
     cluster.fleet.accept_report(report, NOW_S)
 
     assert cluster.estimate("a") == 1024
+
+
+def test_end_of_a_sandbox_with_an_inflated_figure_frees_only_what_the_others_do_not_explain():
+    cluster = Cluster("a")
+    cached = cluster.run("a", uses=0, is_old=True)
+    other = cluster.run("a", uses=0, is_old=True)
+    figures = {cached: 5 * GIB, other: 3 * GIB}
+    report = a_report("uid-of-a", 9, used=a_size(0, 4 * GIB), sandbox_memory=figures, complete=False)
+    cluster.fleet.accept_report(report, NOW_S)
+
+    cluster.fleet.ledger.pod_ended(cached, cached, "a")
+
+    assert cluster.estimate("a") == 3072
 
 
 NODES = ("a", "b", "c")

@@ -6,8 +6,9 @@ import pytest
 
 from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.accounting.measuring import Usage
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import Usage, expected_cpu
+from sandberth.core.accounting.usage import expected_cpu
 from sandberth.core.nodes.report import Report
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests

@@ -7,7 +7,8 @@ from random import Random
 import pytest
 
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import expected_memory
+from sandberth.core.accounting.profiles import MEMORY
+from sandberth.core.accounting.usage import expected_usage
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.eligibility import admits_claim, can_ever_fit, rejection
 from sandberth.core.placement.parameters import Parameters
@@ -28,10 +29,10 @@ def fleet_of(*names):
     return a_fleet(*(a_node(name, allocatable=size) for name in names))
 
 
-def run(fleet, name, requirements, node="a", *, starting=False, warm=False, is_sandbox=True):
+def run(fleet, name, requirements, node="a", *, starting=False, warm=False, is_sandbox=True, namespace=""):
     sizes = {"nominal": requirements.nominal, "requests": requirements.requests}
     pod = a_pod(name if is_sandbox else None, pod_uid=name, node_name=node, starting=starting, **sizes)
-    fleet.ledger.pod_observed(pod)
+    fleet.ledger.pod_observed(replace(pod, namespace=namespace))
     fleet.ledger.set_warm(name, warm=warm)
 
 
@@ -53,9 +54,10 @@ def report(fleet, node="a", *, used_gib=0.0, used_cpu=0, complete=True, age=0, f
 
 
 def overcommitted(used_gib, **options):
+    """The Sandboxes are in another namespace, so a new one counts with its reservation."""
     fleet = fleet_of("a")
-    run(fleet, "first", BURSTING, **options)
-    run(fleet, "second", BURSTING, **options)
+    run(fleet, "first", BURSTING, namespace="other", **options)
+    run(fleet, "second", BURSTING, namespace="other", **options)
     report(fleet, used_gib=used_gib)
     return fleet
 
@@ -115,7 +117,7 @@ def test_overcommitted_node_takes_no_sandbox_above_the_ceiling(requirements, use
     [
         (replace(ON, memory_ceiling_percent=0), NOW_S),
         (replace(ON, memory_ceiling_percent=100), NOW_S),
-        (ON, NOW_S + 601),
+        (ON, NOW_S + 6 * 3600),
     ],
 )
 def test_ceiling_needs_its_flag_and_a_recent_report(parameters, now_s):
@@ -177,7 +179,7 @@ def test_idle_sandbox_counts_with_its_reservation_until_it_has_run_for_a_minute(
 
 
 def test_young_sandboxes_that_are_measured_do_not_count_twice():
-    assert expected_memory(overcommitted(2).by_name("a").account, NOW_S) == 2 * GIB
+    assert expected_usage(overcommitted(2).by_name("a").account, MEMORY, NOW_S).high == 2 * GIB
 
 
 def test_new_sandboxes_count_with_what_older_ones_use():

@@ -6,7 +6,8 @@ from math import inf
 from typing import NamedTuple
 
 from sandberth.cli.inspection.analysis.nodes import natural
-from sandberth.core.accounting.usage import expected_memory
+from sandberth.core.accounting.profiles import MEMORY
+from sandberth.core.accounting.usage import expected_usage
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
@@ -122,7 +123,7 @@ def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> 
 def _ceiling(node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
     account = node.account
     total = node.facts.allocatable.memory_bytes
-    used = expected_memory(account, account.last_report.seen_at_s)
+    used = expected_usage(account, MEMORY, account.last_report.seen_at_s).high
     ceiling = total * parameters.memory_ceiling_percent // 100
     young = sum(each.nominal.memory_bytes for each in account.allocations.values() if each.attempt_id and each.is_young)
 

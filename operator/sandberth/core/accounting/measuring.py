@@ -1,0 +1,196 @@
+"""Takes in the usage in a node's report: divides it among the Sandboxes, and learns from them."""
+
+from collections import defaultdict
+from dataclasses import dataclass
+from math import inf
+
+from sandberth.core.accounting.account import Account, Allocation, Measurement
+from sandberth.core.accounting.learning import Evidence, LearnedUsage
+from sandberth.core.accounting.profiles import RESOURCES, Profile, Resource
+from sandberth.core.accounting.usagesums import Breakdown, UsageSums
+from sandberth.core.nodes.report import Report
+
+SETTLED_AFTER_SECONDS = 60.0
+MEASUREMENT_TTL_SECONDS = 600.0
+_SATURATED_SHARE = 0.95  # On a node this full, Sandboxes get less than they want.
+_MAX_NORMAL_INFLATION = 1.1  # A kubelet samples a node and its Pods at different moments.
+
+
+_SMOOTHING_FACTOR = 0.05  # The weight of the newest report in the moving average of the CPU share.
+_MAX_PLAUSIBLE_OVERCOMMIT = 100  # Nothing is learned from a report that allocates over 100 times the node's CPU.
+
+
+@dataclass(slots=True)
+class _CpuShare:
+    """Averages use and size separately, so that a nearly empty node has little weight."""
+
+    used: float = 0.0
+    size: float = 0.0
+
+    def value(self, default: float = 1.0) -> float:
+        return self.used / self.size if self.size else default
+
+    def learn(self, share: float, size: float) -> None:
+        self.used += _SMOOTHING_FACTOR * (max(0.0, share) * size - self.used)
+        self.size += _SMOOTHING_FACTOR * (size - self.size)
+
+
+class Usage:
+    """Holds what the measurements of all nodes have shown."""
+
+    def __init__(self) -> None:
+        self.cpu = _CpuShare()
+        self.learned = {resource: LearnedUsage(resource) for resource in RESOURCES}
+        self.fresh_until_s = -inf  # After this time no node has a fresh measurement.
+
+    def new_sums(self) -> dict[Resource, UsageSums]:
+        return {resource: UsageSums(learned) for resource, learned in self.learned.items()}
+
+    def forget_node(self, node_uid: str) -> None:
+        for learned in self.learned.values():
+            learned.forget_node(node_uid)
+
+    def measure(self, account: Account, report: Report, now_s: float) -> None:
+        if report.used is None:
+            account.measurement = account.measurement._replace(fresh_until_s=-inf)
+            return
+        fresh_until_s = now_s + report.usage_expires_after_seconds
+        counts_until_s = max(fresh_until_s, now_s + MEASUREMENT_TTL_SECONDS)
+        self.fresh_until_s = max(self.fresh_until_s, fresh_until_s)
+        self._learn_cpu_share(account, report, report.used.cpu_millicores)
+        active_cpu = _held_cpu_at(report, account) - account.score.warm_cpu
+        account.measurement = Measurement(report.used, fresh_until_s, counts_until_s, active_cpu)
+
+        sandboxes = [each for each in account.allocations.values() if each.attempt_id is not None]
+        running: dict[Profile, list[Allocation]] = defaultdict(list)
+        for each in sandboxes:
+            if not each.starting and not each.warm and _is_listed(each, report):
+                each.running_since_s = min(each.running_since_s, now_s)
+                each.settled = now_s - each.running_since_s >= SETTLED_AFTER_SECONDS
+                running[each.profile].append(each)
+
+        for resource, learned in self.learned.items():
+            breakdown = _break_down(account, sandboxes, report, resource, resource.amount(report.used))
+            sums = UsageSums(learned, breakdown)
+            for each in sandboxes:
+                # Any other keeps its last figure. A Pod that was just claimed is still reported under its old ID.
+                if each.key in breakdown.by_sandbox or _is_listed(each, report):
+                    each.used[resource] = breakdown.by_sandbox.get(each.key, 0)
+                sums.add(each.profile, each.used.get(resource, 0), settled=each.settled, warm=each.warm)
+            account.usage[resource] = sums
+            _learn_from_node(account, running, report, resource, now_s)
+
+    def _learn_cpu_share(self, account: Account, report: Report, used_cpu: int) -> None:
+        """The share is capped, so that one wrong report cannot outweigh the others for hours."""
+        if report.allocated.cpu_millicores > _MAX_PLAUSIBLE_OVERCOMMIT * account.allocatable.cpu_millicores:
+            return
+        active_cpu = report.allocated.cpu_millicores - account.score.warm_cpu
+        if active_cpu > 0 and len(report.sandboxes) > account.warm:
+            self.cpu.learn(min(1.0, used_cpu / active_cpu), active_cpu)
+
+
+def _held_cpu_at(report: Report, account: Account) -> int:
+    """Return the CPU in millicores that the node held when it took `report`.
+
+    Sandboxes may start and end while a report is on its way, so only those that it lists count, plus all other Pods. If
+    the report's list is incomplete, the node's current load under ID reconciliation is used instead.
+    """
+    if not report.complete:
+        return account.reconciled.cpu_millicores
+    other_pods_cpu = account.held_cpu - sum(
+        each.nominal.cpu_millicores for each in account.allocations.values() if each.attempt_id
+    )
+    listed_cpu = sum(size.cpu_millicores for size in report.sandboxes.values())
+    return other_pods_cpu + listed_cpu
+
+
+def _is_listed(allocation: Allocation, report: Report) -> bool:
+    if report.complete:
+        return allocation.key in report.sandboxes
+    return allocation.is_observed
+
+
+def _break_down(
+    account: Account, sandboxes: list[Allocation], report: Report, resource: Resource, total: int
+) -> Breakdown:
+    figures = resource.figures(report)
+    if figures is None:
+        figures = _divide_by_size(account, sandboxes, report, resource, total)
+    sum_of_figures = sum(figures.values())
+    if sum_of_figures <= total:
+        return Breakdown(total, total - sum_of_figures, figures)
+    scaled = {attempt_id: used * total // sum_of_figures for attempt_id, used in figures.items()}
+    return Breakdown(total, 0, scaled, inflation=sum_of_figures / max(1, total))
+
+
+def _divide_by_size(
+    account: Account, sandboxes: list[Allocation], report: Report, resource: Resource, total: int
+) -> dict[str, int]:
+    """Estimate each Sandbox's usage if a report has only the total. Warm Pods count among the other Pods."""
+    if report.complete:
+        sizes = {attempt_id: resource.amount(size) for attempt_id, size in report.sandboxes.items()}
+        allocated = resource.amount(report.allocated)
+    else:
+        sizes = {each.key: resource.amount(each.nominal) for each in sandboxes if each.is_observed}
+        unobserved = sum(resource.amount(each.nominal) for each in sandboxes if not each.is_observed)
+        allocated = resource.amount(account.held) - unobserved
+    for each in sandboxes:
+        if each.warm:
+            sizes.pop(each.key, None)
+    sum_of_sizes = sum(sizes.values())
+    other_requests = max(0, allocated - sum_of_sizes)
+    to_divide = max(0, total - other_requests)
+    parts = {attempt_id: to_divide * size // sum_of_sizes for attempt_id, size in sizes.items() if size}
+    for each in sandboxes:
+        if each.key in parts:
+            parts[each.key] = min(parts[each.key], resource.limit(each.profile))
+    return parts
+
+
+def _learn_from_node(
+    account: Account, running: dict[Profile, list[Allocation]], report: Report, resource: Resource, now_s: float
+) -> None:
+    learned = account.usage[resource].learned
+    breakdown = account.usage[resource].breakdown
+    capacity = max(1, resource.amount(account.allocatable))
+    learned.set_background(account.node_uid, min(1.0, breakdown.background / capacity))
+    may_be_too_low = (
+        resource.figures(report) is None
+        or breakdown.inflation > _MAX_NORMAL_INFLATION
+        or breakdown.total >= _SATURATED_SHARE * capacity
+    )
+    settled_evidence = Evidence.ROUGH if may_be_too_low else Evidence.SETTLED
+    for profile, similar in running.items():
+        measured = [each for each in similar if each.key in breakdown.by_sandbox]
+        _learn_from_sandboxes(learned, profile, measured, resource, settled_evidence, now_s=now_s)
+
+
+def _learn_from_sandboxes(
+    learned: LearnedUsage,
+    profile: Profile,
+    sandboxes: list[Allocation],
+    resource: Resource,
+    settled_evidence: Evidence,
+    *,
+    now_s: float,
+) -> None:
+    limit = resource.limit(profile)
+    settled = []
+    young = []
+    replaced = []
+    for each in sandboxes:
+        used = min(each.used[resource], limit)
+        if each.settled:
+            settled.append(used)
+            continue
+        young.append(used)
+        if resource in each.taught:
+            replaced.append(each.taught[resource])
+        each.taught[resource] = used
+    if settled:
+        learned.learn(profile, settled_evidence, used=sum(settled), count=len(settled), now_s=now_s)
+    if young:
+        newcomers = len(young) - len(replaced)
+        learned.learn(profile, Evidence.YOUNG, used=sum(young) - sum(replaced), count=newcomers, now_s=now_s)
+    if sandboxes:
+        learned.learn(profile, Evidence.RECENT, used=sum(settled) + sum(young), count=len(sandboxes), now_s=now_s)

@@ -1,0 +1,61 @@
+"""Defines the resources whose usage is estimated, and which Sandboxes count as similar."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from math import log2
+from operator import attrgetter
+from typing import NamedTuple
+
+from sandberth.core.nodes.facts import Allocatable
+from sandberth.core.nodes.report import Report
+from sandberth.core.resources import Requests, Resources
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Resource:
+    """Holds everything in which the estimates of two resources differ."""
+
+    name: str
+    amount: Callable[["Resources | Allocatable | Profile"], int]
+    limit: Callable[["Profile"], int]
+    figures: Callable[[Report], Mapping[str, int] | None]  # The usage of each Sandbox, by attempt ID.
+    is_reserved: bool  # Then a Pod that has yet to show its usage counts with at least its size.
+
+
+MEMORY = Resource(
+    name="memory",
+    amount=attrgetter("memory_bytes"),
+    limit=attrgetter("memory_limit_bytes"),
+    figures=attrgetter("sandbox_memory"),
+    is_reserved=True,
+)
+RESOURCES = (MEMORY,)
+
+
+class SizeClass(NamedTuple):
+    """Holds the exponents of the nearest powers of two, so that slightly different sizes learn from each other."""
+
+    cpu: int
+    memory: int
+
+
+class Profile(NamedTuple):
+    """Holds what is known of a Sandbox before it runs. Those of one namespace and size class are similar."""
+
+    namespace: str
+    cpu_millicores: int
+    memory_bytes: int
+    memory_limit_bytes: int
+
+    @property
+    def size_class(self) -> SizeClass:
+        return SizeClass(_nearest_exponent(self.cpu_millicores), _nearest_exponent(self.memory_bytes))
+
+
+def profile_of(namespace: str, nominal: Resources, requests: Requests) -> Profile:
+    memory_limit = nominal.memory_bytes + requests.memory_burst_bytes
+    return Profile(namespace, nominal.cpu_millicores, nominal.memory_bytes, memory_limit)
+
+
+def _nearest_exponent(amount: int) -> int:
+    return round(log2(max(1, amount)))
