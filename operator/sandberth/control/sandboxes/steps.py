@@ -10,7 +10,7 @@ from sandberth.kube.resources.sandbox import Sandbox
 
 class Step(Enum):
     PLACE = auto()  # Claim a warm Pod, get a node or wait, as `placing/decision.py` says.
-    RESEND = auto()  # Repeat the request unchanged. The Pod's name is fixed, so that cannot make a second one.
+    RESEND = auto()  # Repeat the request unchanged, which cannot make a second Pod. If only throttled, decide again.
     HAND_OVER = auto()  # Make the warm Pod the Sandbox's own, or give it up. If it is gone, it counts as MISSING.
     FOLLOW = auto()  # Copy the Pod's state into the status, and give the Pod up if it cannot start or be bound.
     # For the next three, the table in `endings.py` says whether the Sandbox finishes or gets another attempt.
@@ -62,8 +62,8 @@ def next_step(attempt: Attempt, sandbox: Sandbox, wall_s: float) -> Step:  # noq
     if stage is Stage.ENDED and _has_own_result(attempt):
         return Step.RECORD_END
 
-    # 5. The Sandbox expires. But an end that was seen is recorded first, and a claim is settled.
-    must_settle_first = stage in {Stage.ENDED, Stage.CLAIMING} and not sandbox.spec.suspended
+    # 5. The Sandbox expires. But the end or loss of its Pod is recorded first, and a claim is settled.
+    must_settle_first = stage in {Stage.ENDED, Stage.MISSING, Stage.CLAIMING} and not sandbox.spec.suspended
     if is_time_up and not must_settle_first:
         return Step.EXPIRE
 

@@ -89,3 +89,28 @@ async def test_new_leader_counts_the_start_deadline_from_when_it_first_sees_the_
         harness.now_s += seconds
         await harness.step(uid)
         assert harness.status()["phase"] == phase
+
+
+@pytest.mark.parametrize(("recovery", "phase"), [("Never", "Failed"), ("Recreate", "Succeeded")])
+@pytest.mark.parametrize("loss", ["evicted", "gone", "gone under another leader"])
+async def test_pod_loss_is_recorded_even_if_it_is_noticed_after_the_shutdown_time(loss, recovery, phase):
+    harness = Harness()
+    end = datetime.now(UTC) + timedelta(days=1)
+    uid = harness.apply(recovery=recovery, lifetime={"shutdownTime": end.isoformat()})
+    await harness.step(uid)
+    running = {"name": "sandbox", "state": {"running": {"startedAt": AN_HOUR_AGO}}}
+    harness.set_pod_status(phase="Running", startTime=AN_HOUR_AGO, containerStatuses=[running])
+    await harness.step(uid)
+    if loss == "evicted":
+        harness.set_pod_status(phase="Failed", reason="Evicted", message="drained")
+    else:
+        harness.remove_pod()
+    if loss == "gone under another leader":
+        harness.reconciler.notes.clear()
+        harness.reconciler._history.forget(uid)
+
+    harness.state.wall_s = lambda: end.timestamp() + 1
+    await harness.step(uid, times=2)
+
+    assert harness.status()["phase"] == phase
+    assert harness.api.verbs().count("create") == 1
