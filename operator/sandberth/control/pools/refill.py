@@ -121,6 +121,7 @@ class Refill:
             # A Pod with this name exists. That is no error, because the pool's next create uses a new name.
             return None
         except (Rejected, Unanswered) as failure:
+            self._binder.cancel_if_throttled(create)  # The pool decides again after its backoff.
             return failure.error
         if pod is None or pod.unbound is not None:
             return None

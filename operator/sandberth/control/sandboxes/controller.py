@@ -271,6 +271,10 @@ class SandboxController:
         request = attempts.open_request
         if request is not None and request.not_before_s > work.now_s:
             return Result(request.not_before_s - work.now_s)  # The API server has sent Retry-After.
+        if self._binder.cancel_if_throttled(attempts):
+            # Decide again at once, before a waiting Sandbox takes the released capacity.
+            attempt = self._observe(work, self._state.pod_of(work.uid))
+            return await self._advance(work, attempt)
         answer = await self._placer.create(work)
         if work.sandbox.spec.suspended and attempts.open_request is None:
             return REQUEUE  # The suspension must not wait for the backoff of a rejected request.
@@ -313,6 +317,7 @@ class SandboxController:
     def _begin_work(self, seen: CachedSandbox) -> Work:
         sandbox = seen.parse()
         notes = self.notes.ensure(seen.uid)
+        notes.reset_if_edited(sandbox)
         if not notes.first_version:
             placement = sandbox.status.placement
             stored_version = None if placement is None else placement.first_version
@@ -359,6 +364,8 @@ class SandboxController:
 
     async def _settle_request(self, uid: str, attempts: Attempts) -> tuple[PodFacts | None, Result]:
         """Repeat the open request of a Sandbox that needs no Pod any more, to learn what must be cleaned up."""
+        if self._binder.cancel_if_throttled(attempts):
+            return None, DONE
         try:
             return await self._binder.send(uid, attempts), DONE
         except (Rejected, NameTaken):

@@ -12,6 +12,7 @@ from sandberth.control.scheduling.attempt import Attempts, PodTimer
 from sandberth.control.scheduling.warmstart import Hit
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import Sandbox
 
 
 @dataclass(slots=True)
@@ -80,6 +81,25 @@ class SandboxNotes:
     ttl_began_s: float | None = None
     pending_written_s: float = 0.0
     first_version: int = 0  # The resourceVersion at which this or an earlier leader first saw the Sandbox.
+    # The version of the spec that these notes are about.
+    generation: int | None = None
+    fingerprint: int | None = None
+
+    def reset_if_edited(self, sandbox: Sandbox) -> None:
+        """Forget what the Pods of an earlier spec have shown. A change of `lifetime` or `suspended` is no edit."""
+        if sandbox.generation == self.generation:
+            return  # This saves serializing the spec.
+        self.generation = sandbox.generation
+        fingerprint = sandbox.spec.fingerprint
+        if fingerprint == self.fingerprint:
+            return
+        self.fingerprint = fingerprint
+        self.placing.root_is_forbidden = False
+        self.placing.has_rebuilt_pod = False
+        self.placing.has_replaced_ineffective_pod = False
+        self.claim.rejection = ""
+        self.backoff.forget_rejections()
+        self.excluded.forget_counts()
 
     def reset_for_suspension(self) -> None:
         """Forget the suspended Sandbox's placement and end its backoff, so that a resume places it at once."""

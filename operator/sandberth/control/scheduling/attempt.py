@@ -14,8 +14,8 @@ _OVERDUE_SECONDS = 0.75
 class OpenRequest:
     """Holds a request to create or to bind a Pod, which is repeated unchanged until its outcome is known.
 
-    `node_name` is the node that the Pod is bound or pinned to; "" for any. `tries` counts the requests without a
-    definite response. Each of them may have succeeded.
+    `node_name` is the node that the Pod is bound or pinned to; "" for any. `tries` counts the requests that were
+    throttled or got no definite response.
     """
 
     number: int
@@ -25,6 +25,7 @@ class OpenRequest:
     requirements: Requirements | None = None  # What the Pod was built from, to notice what admission changes.
     binds_pod_uid: str = ""  # If this is set, `body` is a Binding.
     tries: int = 0
+    sends_in_doubt: int = 0  # How often it was sent and not throttled. Each of these may have succeeded.
     began_s: float | None = None
     not_before_s: float = 0.0  # The earliest time to repeat the request, from the API server's Retry-After header.
 
@@ -81,6 +82,7 @@ class Attempts:
 
     first_seen_s: float
     open_request: OpenRequest | None = None
+    cancelled_request: OpenRequest | None = None  # A throttled request, until the next one replaces it.
     record: Record | None = None
     warnings: tuple[str, ...] = ()  # The API server's warnings about the last created Pod.
     last_number: int = 0
@@ -88,6 +90,15 @@ class Attempts:
     pod_age: PodTimer = field(default_factory=PodTimer)
     # How many Pod create requests the whole operator had in flight when this Pod was created.
     concurrent_creates: int = 0
+
+    def open(self, request: OpenRequest, record: Record | None) -> None:
+        """Begin a request. If it replaces a throttled one, the backoff and the time without an answer continue."""
+        if self.cancelled_request is not None:
+            request.tries = self.cancelled_request.tries
+            request.began_s = self.cancelled_request.began_s
+        self.cancelled_request = None
+        self.open_request = request
+        self.record = record
 
     def note_pod_made(self, number: int) -> None:
         """Note that the attempt with this number has made a Pod."""

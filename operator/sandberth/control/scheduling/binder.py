@@ -2,6 +2,8 @@
 
 A request with an unknown outcome is repeated unchanged until the API server answers. No other one starts meanwhile.
 The Pod's name is fixed, so a repeated create cannot make a second one, and a Pod can be bound only once.
+
+A request that the API server has throttled every time has had no effect, so its sender may cancel it and decide again.
 """
 
 from collections.abc import Callable
@@ -56,12 +58,14 @@ class Binder:
         request = attempts.open_request
         if request is None:
             raise RuntimeError("no request to send")
+        request.sends_in_doubt += 1
         if request.binds_pod_uid:
             return await self._bind(attempts, request)
         try:
             created, attempts.warnings = await self._state.api.create_pod(request.body)
             pod = convert_pod(created)
         except SandberthError as error:
+            _note_if_throttled(request, error)
             outcome = outcome_of(error)
             self._state.metrics.creates.labels(outcome.value).inc()
             message = str(error)
@@ -77,6 +81,16 @@ class Binder:
         if pod.unbound is None:
             self._start_timing(attempts, request, pod)
         return self._record_pod(attempts, request, pod)
+
+    def cancel_if_throttled(self, attempts: Attempts) -> bool:
+        """Close the open request and release its reservation, unless it may have succeeded. Return True if closed."""
+        request = attempts.open_request
+        if request is None or request.sends_in_doubt > 0:
+            return False
+        attempts.cancelled_request = request
+        attempts.record = None
+        self._release(attempts, request)
+        return True
 
     async def _bind(self, attempts: Attempts, request: OpenRequest) -> PodFacts | None:
         """Send a binding, and then read the Pod, because the response does not contain it."""
@@ -107,6 +121,7 @@ class Binder:
         try:
             await self._state.api.bind_pod(request.body)
         except ApiError as error:
+            _note_if_throttled(request, error)
             # `outcome_of` judges creates. For a binding, a conflict is definite too: the Pod is bound or deleted.
             is_definite = error.conflict or outcome_of(error) is not Outcome.UNKNOWN
             if not is_definite:
@@ -196,6 +211,11 @@ class Binder:
         attempts.open_request = None
         self._state.ledger.release(request.attempt_id)
         self._on_release()
+
+
+def _note_if_throttled(request: OpenRequest, error: SandberthError) -> None:
+    if isinstance(error, ApiError) and error.is_throttled:
+        request.sends_in_doubt -= 1
 
 
 def rejection_reason(error: ApiError) -> PlacedReason:

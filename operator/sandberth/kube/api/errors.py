@@ -37,6 +37,7 @@ _TRANSIENT = frozenset(
 )
 _TRANSIENT_CODES = frozenset({401, 408, 409, 425, 429})
 _MAX_TEXT_LENGTH = 500
+_FLOW_CONTROL_TEXT = "Too many requests, please try again later."  # Flow control sends this instead of a Status.
 NO_NODE_ADDRESS = "no preferred addresses found; known addresses: []"
 # The API server's words for a webhook that cannot be called, does not finish, or returns a patch that does not fit.
 _WEBHOOK_FAILURE = re.compile("failed calling webhook|admission plugin .* failed to complete|operation does not apply")
@@ -128,6 +129,11 @@ class ApiError(SandberthError):
     def webhook_failed(self) -> bool:
         """Whether admission gave no verdict. It comes before storage, so the request was not executed."""
         return self.status >= 500 and _WEBHOOK_FAILURE.search(self.message) is not None
+
+    @property
+    def is_throttled(self) -> bool:
+        """Whether the API server itself was too busy to execute the request. A proxy's 429 proves nothing."""
+        return self.status == 429 and (self.reason == "TooManyRequests" or self.message == _FLOW_CONTROL_TEXT)
 
     @property
     def node_lacks_address(self) -> bool:

@@ -1,9 +1,13 @@
-"""Tests which Pods are replaced if a Sandbox is edited before its status knows the Pod."""
+"""Tests which Pods are replaced, and what is forgotten, if a Sandbox is edited before its status knows a Pod."""
 
 from typing import Any
 
 import pytest
 
+from sandberth.control.sandboxes.endings import MAX_FAILED_STARTS
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.resources.pods import REJECTION_PREFIX
+from tests.builders import a_fleet, a_node
 from tests.unit.fake_api import Harness
 
 LATER = "2099-01-01T00:00:00Z"
@@ -65,3 +69,56 @@ async def test_pod_built_from_a_newer_sandbox_spec_than_the_cached_one_is_not_de
     await harness.step(uid)
 
     assert "delete" not in harness.api.verbs()
+
+
+@pytest.mark.parametrize(
+    ("change", "is_non_root"),
+    [({"runAs": "AlwaysRoot"}, False), ({"image": "new"}, False), ({"lifetime": {"shutdownTime": LATER}}, True)],
+)
+async def test_fallback_to_non_root_ends_with_a_spec_edit_but_not_with_a_lifetime_edit(harness, change, is_non_root):
+    uid = harness.apply()
+    harness.api.refusals = [
+        ApiError(403, "Forbidden", 'violates PodSecurity "restricted:latest"'),
+        ApiError(403, "Forbidden", "exceeded quota: q"),
+    ]
+    await harness.step(uid, times=2)
+
+    harness.edit(**change)
+    harness.now_s += 100
+    await harness.step(uid, times=2)
+
+    user = harness.pod()["spec"]["containers"][0]["securityContext"].get("runAsUser")
+    assert (user == 65532) is is_non_root
+    assert ("non-root" in str(harness.status()["conditions"])) is is_non_root
+
+
+@pytest.mark.parametrize(("change", "phase"), [({"image": "new"}, "Pending"), ({"lifetime": {}}, "Failed")])
+async def test_failed_starts_of_an_old_spec_use_up_no_tries_of_the_new_one(change, phase):
+    harness = Harness(a_fleet(*(a_node(name) for name in "abcd")))
+    uid = harness.apply()
+
+    for number in range(1, MAX_FAILED_STARTS + 1):
+        if number == MAX_FAILED_STARTS:
+            harness.edit(**change)
+        await harness.step(uid)
+        harness.set_pod_status(phase="Failed", reason="SysctlForbidden", message=f"{REJECTION_PREFIX} no")
+        await harness.step(uid, times=2)
+        harness.remove_pod()
+
+    assert harness.status()["phase"] == phase
+
+
+async def test_spec_edit_allows_the_remedies_again_that_are_tried_only_once(harness):
+    uid = harness.apply(resources={"cpu": "1", "memory": "500Ti"})
+    await harness.step(uid)
+    notes = harness.reconciler.notes[uid]
+    notes.placing.has_rebuilt_pod = True
+    notes.placing.has_replaced_ineffective_pod = True
+    notes.claim.rejection = "denied"
+
+    harness.edit(image="new")
+    await harness.step(uid)
+
+    assert not notes.placing.has_rebuilt_pod
+    assert not notes.placing.has_replaced_ineffective_pod
+    assert not notes.claim.rejection

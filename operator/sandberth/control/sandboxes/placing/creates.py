@@ -58,7 +58,10 @@ class Creates:
         retry = Result(self._waits.pause_after_create(request, unanswered.error))
         if request is None or not request.is_overdue(self._state.now_s()):
             return retry
-        message = f"the {_request_kind(work)} is not answered, the same one is sent again: {unanswered}"
+        if request.sends_in_doubt > 0:
+            message = f"the {_request_kind(work)} is not answered, the same one is sent again: {unanswered}"
+        else:
+            message = f"the {_request_kind(work)} is throttled, and is tried again: {unanswered}"
         written = await self._report_unanswered(work, message)
         return min(retry, written)
 
