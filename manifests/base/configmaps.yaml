@@ -27,11 +27,12 @@ metadata:
       best-of-k-too-many-starting  # switch: cap how many sandboxes may be starting on one node
       max-starting-instances-per-node  # the cap on starting sandboxes; inactive while the switch above is off
       best-of-k-sampler  # how the K nodes are drawn: uniform, or deck (more even); inactive while K is all
-      best-of-k-projected-usage  # switch: project a node's usage between reports; its installed value is inactive while the first two flags are both off
+      best-of-k-projected-usage  # switch: project a node's usage between reports, and let the score follow expected CPU usage; its installed value is inactive while the first two flags are both off
       best-of-k-image-locality  # switch: prefer nodes that have the image or are pulling it; inactive while the first two flags are both off
       best-of-k-memory-score  # switch: score memory as well as CPU; inactive while the first two flags are both off
       best-of-k-target-load  # fill the oldest nodes to this percentage, so that an autoscaler can remove the others; 0 is off
       best-of-k-memory-ceiling  # a node whose Sandboxes' limits exceed its memory takes none above this use, in percent; 0 is off
+      best-of-k-cpu-ceiling  # a node whose Sandboxes' sizes exceed its CPUs takes none above this usage, in percent; 0 is off
 ---
 # The same values as in the annotation above. They apply if sandberth-flags is deleted, or replaced without it.
 apiVersion: v1

@@ -107,7 +107,9 @@ class Flags(BaseModel):
     best_of_k_sampler: Annotated[Literal["uniform", "deck"], BeforeValidator(_word)] = Field(
         "uniform", description="how the K nodes are drawn: uniform or deck"
     )
-    best_of_k_projected_usage: Switch = Field(False, description="project the usage between two reports")
+    best_of_k_projected_usage: Switch = Field(
+        False, description="project the usage between two reports, and let the score follow expected CPU usage"
+    )
     best_of_k_image_locality: Switch = Field(False, description="prefer nodes that have the image or are pulling it")
     best_of_k_memory_score: Switch = Field(False, description="score memory as well as CPU")
     best_of_k_target_load: Percent = Field(
@@ -115,6 +117,10 @@ class Flags(BaseModel):
     )
     best_of_k_memory_ceiling: Percent = Field(
         80, ge=0, le=100, description="memory use in percent at which an overcommitted node takes no more; 0 is off"
+    )
+    # Measured usage cannot exceed 100 %, so a higher ceiling would never close a node for long.
+    best_of_k_cpu_ceiling: Percent = Field(
+        0, ge=0, le=100, description="CPU usage in percent at which an overcommitted node takes no more; 0 is off"
     )
 
     @property
@@ -141,6 +147,7 @@ class Flags(BaseModel):
             memory_score=self.best_of_k_memory_score and _has_accounting(self),
             target_load_percent=self.best_of_k_target_load,
             memory_ceiling_percent=self.best_of_k_memory_ceiling,
+            cpu_ceiling_percent=self.best_of_k_cpu_ceiling,
         )
 
     def inactive(self) -> dict[str, str]:

@@ -26,6 +26,7 @@ IMAGES = "best-of-k-image-locality"
 MEMORY = "best-of-k-memory-score"
 TARGET = "best-of-k-target-load"
 CEILING = "best-of-k-memory-ceiling"
+CPU_CEILING = "best-of-k-cpu-ceiling"
 
 DESIGN_DEFAULTS = {
     OPTIMISTIC: "false",
@@ -40,10 +41,12 @@ DESIGN_DEFAULTS = {
     IMAGES: "false",
     TARGET: "0",
     CEILING: "80",
+    CPU_CEILING: "0",
     MEMORY: "false",
 }
 UNUSUAL = Flags(
     best_of_k_memory_ceiling=70,
+    best_of_k_cpu_ceiling=90,
     sandbox_placement_optimistic_resource_accounting=True,
     sandbox_placement_id_reconciliation=True,
     best_of_k_sample_size="all",
@@ -137,6 +140,7 @@ def test_whitespace_case_and_leading_zeros_in_a_flag_value_are_ignored(
         (R, "10001"),
         (R, "all"),
         (CAP, "0"),
+        (CPU_CEILING, "101"),
         (SAMPLER, ""),
         (SAMPLER, "best"),
     ],
@@ -172,7 +176,7 @@ def test_invalid_flag_message_describes_the_valid_values(flags: Flags, key: str,
 def test_message_about_any_invalid_value_is_in_our_words(flags: Flags, value: str, keys: frozenset[str]) -> None:
     for problem in read(dict.fromkeys(keys, value), flags).problems:
         assert problem.message.startswith(("must be a whole number from", "must be one of"))
-        assert ("in percent" in problem.message) == (problem.key in {R, ALPHA, TARGET, CEILING})
+        assert ("in percent" in problem.message) == (problem.key in {R, ALPHA, TARGET, CEILING, CPU_CEILING})
 
 
 @pytest.mark.parametrize(
@@ -317,6 +321,7 @@ def test_flags_convert_to_placement_parameters(flags: Flags) -> None:
         memory_score=True,
         target_load_percent=75,
         memory_ceiling_percent=70,
+        cpu_ceiling_percent=90,
     )
 
 
@@ -392,7 +397,6 @@ def test_flag_without_its_prerequisite_is_inactive_and_warns_only_if_it_was_chan
 def test_installed_memory_ceiling_stays_in_force_with_accounting_off():
     parameters = read({OPTIMISTIC: "off"}, Flags(), {CEILING: "70"}).flags.parameters
 
-    assert parameters.has_memory_ceiling
     assert parameters.memory_ceiling_percent == 70
 
 

@@ -472,6 +472,7 @@ def test_old_and_current_cli_can_both_set_and_show_flags_with_either_operator_re
                 "best-of-k-image-locality",
                 "best-of-k-target-load",
                 "best-of-k-memory-ceiling",
+                "best-of-k-cpu-ceiling",
                 "best-of-k-memory-score",
             }
             known_to_old = {key: each for key, each in expected.items() if key not in newer}
