@@ -118,6 +118,11 @@ spec:
                     type: array
                     maxItems: 2000
                     items: {type: string, maxLength: 128}
+                  sandboxCpu:
+                    description: Millicores of the used CPU that each sandbox has, by attempt id; absent when that is not known.
+                    type: object
+                    maxProperties: 2000
+                    additionalProperties: {type: integer, format: int64, minimum: 0}
                   sandboxMemory:
                     description: Bytes of the used memory that each sandbox has, by attempt id; absent when that is not known.
                     type: object
@@ -151,7 +156,7 @@ spec:
                         items: {type: string, maxLength: 63}
                       cause: {description: The last failure., type: string, maxLength: 1024}
               conditions:
-                description: Fresh and Schedulable, each with a stable reason. Written by the operator alone.
+                description: Fresh, Schedulable and CpuSaturated, each with a stable reason. Written by the operator alone.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
@@ -161,7 +166,7 @@ spec:
                   type: object
                   required: [type, status, reason, lastTransitionTime]
                   properties:
-                    type: {description: Fresh or Schedulable., type: string, maxLength: 316}
+                    type: {description: "Fresh, Schedulable or CpuSaturated.", type: string, maxLength: 316}
                     status: {description: Whether the condition is true., type: string, enum: ["True", "False", Unknown]}
                     reason: {description: Machine-readable reason., type: string, minLength: 1, maxLength: 1024, pattern: '^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$'}
                     message: {description: Human-readable details., type: string, maxLength: 32768, default: ""}

@@ -63,7 +63,7 @@ def measure(pods: int, reports: int, interval: str = "200ms") -> dict[str, float
 
 def kubelet_of(fake: HttpFake, pods: int) -> int:
     """Make the fake kubelet serve `pods` Sandbox Pods. Return the size of the Pod list in bytes."""
-    documents = [a_pod_document(f"box-{number}", sandbox_uid=f"{number:036}") for number in range(pods)]
+    documents = [a_pod_document(f"pod-{number}", sandbox_uid=f"{number:036}") for number in range(pods)]
     content = json.dumps(a_pod_list(*documents)).encode()
     fake.answers["/pods"] = Reply(content, chunked=True)
     fake.answers["/stats/summary"] = Reply(json.dumps(a_summary(pods=pods)).encode(), chunked=True)

@@ -7,6 +7,7 @@ The kubelet's endpoints have fine-grained permissions (Kubernetes 1.33): /pods a
 import logging
 import re
 import ssl
+from datetime import datetime
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
@@ -35,6 +36,7 @@ _MIRROR_ANNOTATION: Final = "kubernetes.io/config.mirror"
 _NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python's `ssl` does not export.
 _EXPIRED: Final = 10  # OpenSSL's error code X509_V_ERR_CERT_HAS_EXPIRED.
 _PERMISSIONS: Final = {PODS_PATH: "nodes/pods", RUNNING_PATH: "nodes/pods", STATS_PATH: "nodes/stats"}
+_MAX_FIRST_SAMPLE_SECONDS: Final = 10  # The kubelet samples a Pod as soon as both have started.
 
 
 class KubeletError(SandberthError):
@@ -54,6 +56,7 @@ class KubeletPods(NamedTuple):
 
 class KubeletUsage(NamedTuple):
     node: Resources
+    pod_cpu: dict[str, int]  # Millicores, by the Pod's UID.
     pod_memory: dict[str, int]  # Bytes, by the Pod's UID.
 
 
@@ -63,6 +66,7 @@ class _PodList(msgspec.Struct, gc=False):
 
 
 class _Cpu(Slim):
+    time: str | None = None
     usage_nano_cores: int | None = None
 
 
@@ -73,6 +77,7 @@ class _Memory(Slim):
 
 class _SystemContainer(Slim):
     name: str = ""
+    start_time: str | None = None
     memory: _Memory | None = None
 
 
@@ -88,6 +93,8 @@ class _PodReference(Slim):
 
 class _PodStats(Slim):
     pod_ref: _PodReference | None = None
+    start_time: str | None = None
+    cpu: _Cpu | None = None
     memory: _Memory | None = None
 
 
@@ -207,10 +214,47 @@ def read_usage(content: bytes, meminfo: str = "") -> KubeletUsage | None:
             memory = min(memory, kernel["MemTotal"] - kernel["MemAvailable"])
     if cpu is None or memory is None:
         return None
-    used = Resources(-(-max(0, cpu) // 1_000_000), max(0, memory))
+    used = Resources(_millicores(cpu), max(0, memory))
+    return KubeletUsage(used, _cpu_by_pod(summary), _memory_by_pod(summary, kernel.get("Shmem")))
+
+
+def _cpu_by_pod(summary: _Summary) -> dict[str, int]:
+    """Leave out the Pods that have no rate yet.
+
+    A rate takes two samples, and until then the kubelet gives 0 or nothing. A sleeping Pod also has exactly 0, so that
+    value counts if its sample is too late to be the first.
+    """
+    system = summary.node.system_containers or ()
+    kubelet_starts = [each.start_time for each in system if each.name == "kubelet"]
+    figures = {}
+    for pod in summary.pods or ():
+        if pod.pod_ref is None or pod.cpu is None or pod.cpu.usage_nano_cores is None:
+            continue
+        if pod.cpu.usage_nano_cores <= 0 and _may_be_first_sample(pod.cpu.time, pod.start_time, *kubelet_starts):
+            continue
+        figures[pod.pod_ref.uid] = _millicores(pod.cpu.usage_nano_cores)
+    return figures
+
+
+def _may_be_first_sample(sampled_at: str | None, *starts: str | None) -> bool:
+    try:
+        last_start = max(datetime.fromisoformat(start or "") for start in starts)
+        elapsed = datetime.fromisoformat(sampled_at or "") - last_start
+    except (TypeError, ValueError):
+        return True
+    return elapsed.total_seconds() <= _MAX_FIRST_SAMPLE_SECONDS
+
+
+def _millicores(nanocores: int) -> int:
+    rounded_up = -(-nanocores // 1_000_000)
+    return min(max(0, rounded_up), MAX_AMOUNT)
+
+
+def _memory_by_pod(summary: _Summary, shared_bytes: int | None) -> dict[str, int]:
+    """Leave out the Pods with a figure of 0, because every Pod that runs has some memory."""
     measured = [(each.pod_ref, each.memory) for each in summary.pods or ()]
-    by_pod = {pod.uid: _needed_bytes(figures, kernel.get("Shmem")) for pod, figures in measured if pod and figures}
-    return KubeletUsage(used, by_pod)
+    figures = {pod.uid: _needed_bytes(memory, shared_bytes) for pod, memory in measured if pod and memory}
+    return {uid: needed for uid, needed in figures.items() if needed}
 
 
 def _needed_bytes(memory: _Memory, shared_bytes: int | None) -> int:

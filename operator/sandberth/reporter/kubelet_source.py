@@ -25,7 +25,7 @@ from sandberth.reporter.probes import exposition
 from sandberth.reporter.problemlog import ProblemLog
 from sandberth.reporter.schedule import Schedule
 from sandberth.reporter.settings import KubeletSettings, UsageSource
-from sandberth.reporter.snapshot import Snapshot, report_body, sandbox_memory, take_snapshot
+from sandberth.reporter.snapshot import Snapshot, report_body, take_snapshot, usage_by_attempt
 from sandberth.reporter.writing import Outcome, ReportApi, Writer
 
 LOG = logging.getLogger(__name__)
@@ -133,9 +133,12 @@ class KubeletReporter:
         allocatable = self.settings.allocatable
         interval_seconds = self.settings.interval_seconds
         report = report_body(snapshot, capacity.node_uid or "", allocatable, used, interval_seconds=interval_seconds)
+        # The sample is seconds old, so it may include Pods that have ended or vanished since.
+        sampled_pods = (*earlier_pods, *pods)
+        if usage is not None and usage.pod_cpu:
+            report["sandboxCpu"] = usage_by_attempt(sampled_pods, usage.pod_cpu)
         if usage is not None and usage.pod_memory:
-            # The sample is seconds old, so it may include Pods that have ended or vanished since.
-            report["sandboxMemory"] = sandbox_memory((*earlier_pods, *pods), usage.pod_memory)
+            report["sandboxMemory"] = usage_by_attempt(sampled_pods, usage.pod_memory)
         outcome = await self.writer.write(capacity, lambda: report)
         if outcome is Outcome.WRITTEN:
             self._seen = capacity

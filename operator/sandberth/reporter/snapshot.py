@@ -73,14 +73,14 @@ def _line(pod: PodFacts) -> tuple[str | None, Resources]:
     return (line, pod.nominal) if len(line) <= MAX_LINE_LENGTH else (None, requested)
 
 
-def sandbox_memory(pods: Iterable[PodFacts], pod_memory: Mapping[str, int]) -> dict[str, int]:
-    """Return the used memory by attempt ID, from that by Pod UID. If a Pod is given twice, the later version counts."""
-    latest = {pod.uid: pod for pod in pods if pod.uid in pod_memory}
+def usage_by_attempt(pods: Iterable[PodFacts], by_pod: Mapping[str, int]) -> dict[str, int]:
+    """Return the usage by attempt ID, from that by Pod UID. If a Pod is given twice, the later version counts."""
+    latest = {pod.uid: pod for pod in pods if pod.uid in by_pod}
     figures: dict[str, int] = {}
     for pod in latest.values():
         line, _ = _line(pod)
         if line is not None and len(figures) < MAX_REPORTED_SANDBOXES:
-            figures.setdefault(pod.attempt_id or "", pod_memory[pod.uid])
+            figures.setdefault(pod.attempt_id or "", by_pod[pod.uid])
     return figures
 
 

@@ -70,6 +70,9 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
         {"used": {"cpu": "1" * 65, "memory": "1Gi"}},
         "status.report.used.cpu: Too long: may not be more than 64 bytes",
     ),
+    "negative CPU of a Sandbox": ({"sandboxCpu": {"a.1": -1}}, "report.sandboxCpu"),
+    "a quantity as a Sandbox's CPU": ({"sandboxCpu": {"a.1": "5m"}}, "report.sandboxCpu"),
+    "CPU of 2001 Sandboxes": ({"sandboxCpu": {f"a.{number}": 1 for number in range(2001)}}, "report.sandboxCpu"),
     "an unparsable time": ({"reportedAt": "yesterday"}, "report.reportedAt in body must be of type date-time"),
     "a leap second": (
         {"reportedAt": "2016-12-31T23:59:60Z"},
@@ -265,7 +268,8 @@ def test_absurd_usage_reported_by_one_node_does_not_change_the_score_of_another(
     node_group.apply("before")
     before = _score(node_group, "before", honest)
 
-    reporter.report(liar, 1, 1, "1", sandboxes=["other." + line[15:]], used={"cpu": "1P", "memory": "1Gi"})
+    absurd = {"used": {"cpu": "1P", "memory": "1Gi"}, "sandboxCpu": {"other.1": 2**63 - 1, "": 2**63 - 1}}
+    reporter.report(liar, 1, 1, "1", sandboxes=["other." + line[15:]], **absurd)
     reporter.report(honest, 1, 2, "1", sandboxes=[line], used={"cpu": "0", "memory": "0"})
     node_group.delete("before")
     none = f'sandberth_node_sandboxes{{node="{honest}"}} 0\n'

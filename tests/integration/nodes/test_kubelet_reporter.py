@@ -39,9 +39,9 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Pair:
 @pytest.fixture
 def kubelet(pair: Pair) -> Iterator[HttpFake]:
     with http_fake(pair) as fake:
-        pods = [a_pod_document("box", sandbox_uid="box-uid", nominal=("2", "1Gi")), a_pod_document("other")]
+        pods = [a_pod_document("pod-0", sandbox_uid="box-uid", nominal=("2", "1Gi")), a_pod_document("other")]
         fake.answers["/pods"] = Reply(a_pod_list(*pods), chunked=True)
-        fake.answers["/stats/summary"] = Reply(a_summary(1_234_567_890, 2**30))
+        fake.answers["/stats/summary"] = Reply(a_summary(1_234_567_890, 2**30, pods=1))
         yield fake
 
 
@@ -120,6 +120,7 @@ def test_kubelet_reporter_reports_its_node_with_a_token_bound_to_a_pod_on_that_n
     assert (later.capacity.cpu, later.capacity.memory) == ("192", "512Gi")
     assert later.used is not None
     assert (later.used.cpu, later.used.memory) == ("1235m", "1Gi")
+    assert later.sandbox_cpu == {"box-uid.1": 1235}
     # Remove the fake sandbox from the node's report, because other tests expect only real Pods to be counted.
     kubelet.answers["/pods"] = Reply(a_pod_list(), chunked=True)
     setup.report_when(OWN, lambda report: not report.sandboxes)

@@ -257,6 +257,11 @@ def test_node_report_shows_the_cpu_usage_of_a_busy_sandbox_within_two_intervals(
     cluster.wait(
         lambda: used_millicores(report_now(cluster, node)) >= 400, "a report of the usage", 2 * INTERVAL_SECONDS
     )
+    cluster.wait(
+        lambda: any(used >= 200 for used in (report_now(cluster, node).sandbox_cpu or {}).values()),
+        "a report of the Sandbox's own usage",
+        2 * INTERVAL_SECONDS,
+    )
 
 
 # --- The reporter's permissions ---

@@ -310,3 +310,32 @@ def test_memory_of_a_pod_includes_tmpfs_but_not_page_cache(meminfo, kib):
     summary["pods"][0]["memory"] = {"workingSetBytes": 900 * 1024, "rssBytes": 100 * 1024}
 
     assert read_usage(encoded(summary), meminfo).pod_memory == {"uid-pod-0": kib * 1024}
+
+
+@pytest.mark.parametrize("memory", [None, {}, {"workingSetBytes": 0}, {"workingSetBytes": -1}])
+def test_pod_without_a_memory_sample_is_left_out(memory):
+    summary = a_summary(pods=1)
+    summary["pods"][0]["memory"] = memory
+
+    assert read_usage(encoded(summary)).pod_memory == {}
+
+
+@pytest.mark.parametrize(
+    ("nanocores", "sampled_at", "kubelet_start", "millicores"),
+    [
+        pytest.param(250_000_001, "08:00:05Z", "07:00:00Z", 251, id="busy"),
+        pytest.param(0, "08:01:00Z", "07:00:00Z", 0, id="asleep"),
+        pytest.param(None, "08:01:00Z", "07:00:00Z", None, id="no rate"),
+        pytest.param(0, "08:00:01Z", "07:00:00Z", None, id="new Pod"),
+        pytest.param(0, "09:00:01Z", "09:00:00Z", None, id="restarted kubelet"),
+        pytest.param(0, "noon", "07:00:00Z", None, id="invalid time"),
+        pytest.param(0, "08:01:00", "07:00:00Z", None, id="no time zone"),
+        pytest.param(10**30, "08:01:00Z", "07:00:00Z", 2**63 - 1, id="too large for the CRD"),
+    ],
+)
+def test_pod_has_a_cpu_figure_only_once_the_kubelet_has_a_rate(nanocores, sampled_at, kubelet_start, millicores):
+    summary = a_summary(pods=1)
+    summary["node"]["systemContainers"] = [{"name": "kubelet", "startTime": f"2026-11-30T{kubelet_start}"}]
+    summary["pods"][0]["cpu"] = {"time": f"2026-11-30T{sampled_at}", "usageNanoCores": nanocores}
+
+    assert read_usage(encoded(summary)).pod_cpu.get("uid-pod-0") == millicores

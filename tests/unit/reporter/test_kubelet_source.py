@@ -38,6 +38,7 @@ class KubeletFake:
         # `runs` holds the UIDs of the Pods with running containers, which may be missing from the kubelet's Pod list.
         self.runs: set[str] = set()
         self.asked_what_runs = 0
+        self.pod_cpu: dict[str, int] = {}
         self.pod_memory: dict[str, int] = {}
 
     async def running(self) -> frozenset[str]:
@@ -58,7 +59,7 @@ class KubeletFake:
         await asyncio.sleep(0)
         if self.stats_fault is not None:
             raise self.stats_fault
-        return self.used and KubeletUsage(self.used, self.pod_memory)
+        return self.used and KubeletUsage(self.used, self.pod_cpu, self.pod_memory)
 
 
 class Harness:
@@ -148,16 +149,18 @@ async def test_node_report_lists_a_force_deleted_sandbox_pod_while_its_container
     assert harness.kubelet.asked_what_runs == 3
 
 
-async def test_report_has_the_memory_of_each_sandbox_also_if_its_pod_has_just_vanished() -> None:
+async def test_report_has_the_usage_of_each_sandbox_also_if_its_pod_has_just_vanished() -> None:
     harness = Harness()
     box = harness.kubelet.held[0]
     other = a_pod(uid="other", attempt_id=None, owner_uid=None)
+    harness.kubelet.pod_cpu = {box.uid: 300, other.uid: 500}
     harness.kubelet.pod_memory = {box.uid: 5 * MIB, other.uid: 7 * MIB}
 
     for held in [(box, other), (other,)]:
         harness.kubelet.held = held
         await harness.tick()
 
+        assert harness.server.report["sandboxCpu"] == {"box-uid.1": 300}
         assert harness.server.report["sandboxMemory"] == {"box-uid.1": 5 * MIB}
 
 

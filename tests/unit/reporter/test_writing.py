@@ -32,7 +32,7 @@ async def test_new_reporter_increments_the_restart_counter_once_and_numbers_its_
 
 async def test_first_report_of_a_new_reporter_clears_nodecapacity_fields_left_by_the_previous_reporter() -> None:
     server = ReportServer()
-    server.report = {"epoch": 4, "sequence": 1, "used": {"cpu": "1"}}
+    server.report = {"epoch": 4, "sequence": 1, "used": {"cpu": "1"}, "sandboxCpu": {}, "sandboxMemory": {}}
     sent: list[Any] = []
     patch = server.patch_status
 

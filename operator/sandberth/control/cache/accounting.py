@@ -88,6 +88,7 @@ def report_of(history: str, report: StoredReport) -> Report:
         allocated=_resources("allocated", report.allocated),
         used=None if report.used is None else _resources("used", report.used),
         sandboxes=sandboxes,
+        sandbox_cpu=report.sandbox_cpu,
         sandbox_memory=report.sandbox_memory,
     )
 

@@ -45,6 +45,7 @@ class StoredReport(ApiModel):
     used: Amounts | None = None
     pods: int = Field(0, ge=0, strict=True)
     sandboxes: tuple[str, ...] = Field((), max_length=MAX_REPORTED_SANDBOXES)
+    sandbox_cpu: dict[str, Annotated[int, Field(ge=0, strict=True)]] | None = None
     sandbox_memory: dict[str, Annotated[int, Field(ge=0, strict=True)]] | None = None
 
     @property
