@@ -56,6 +56,7 @@ STATUS_VALUES = {
     "condition of a NodeCapacity": names.NodeCapacityCondition,
     "reason of Fresh": names.FreshReason,
     "reason of Schedulable": names.SchedulableReason,
+    "reason of CpuSaturated": getattr(names, "CpuSaturatedReason", ()),
     "reason of a SandboxPool": names.PoolReason,
     "reason of a cold start": names.MissReason,
     "why a node is passed over": Rejection,

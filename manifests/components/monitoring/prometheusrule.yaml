@@ -110,6 +110,14 @@ spec:
         summary: Many nodes do not report.
         description: "{{ $value | humanizePercentage }} of the nodes have no usable report; they are fallback nodes, and their load is estimated."
         runbook_url: docs/runbook.md#sandberthreportsstale
+    - alert: SandberthCpuSaturated
+      expr: count(max by (node) (avg_over_time(sandberth_node_cpu_saturated[10m])) > 0.75) > 0
+      for: 10m
+      labels: {severity: warning}
+      annotations:
+        summary: Sandboxes are being slowed by a lack of CPU.
+        description: "{{ $value }} overcommitted nodes stay busy. Set the flag best-of-k-cpu-ceiling, or lower it if it is set."
+        runbook_url: docs/runbook.md#sandberthcpusaturated
     - alert: SandberthZombies
       expr: max(sandberth_zombies) > 0
       for: 15m

@@ -260,6 +260,11 @@ class MissReason(StrEnum):
 class NodeCapacityCondition(StrEnum):
     FRESH = "Fresh"
     SCHEDULABLE = "Schedulable"
+    CPU_SATURATED = "CpuSaturated"
+
+
+class CpuSaturatedReason(StrEnum):
+    OVERCOMMITTED = "Overcommitted"
 
 
 class FreshReason(StrEnum):

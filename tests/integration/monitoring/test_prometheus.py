@@ -169,6 +169,13 @@ FIRING: dict[str, tuple[dict[str, str], int, int, dict[str, str]]] = {
         11,
         {"severity": "warning", "lane": "creates"},
     ),
+    "SandberthCpuSaturated": (
+        # A spike of five minutes does not fire the alert, and a short dip does not reset it.
+        {'sandberth_node_cpu_saturated{node="a"}': "0x9 1x4 0x14 1x11 0 1x20"},
+        21,
+        49,
+        {"severity": "warning"},
+    ),
     "SandberthZombies": ({"sandberth_zombies": "0x4 1x30"}, 19, 21, {"severity": "warning"}),
     "SandberthFlagInvalid": (
         {'sandberth_flag_values_wrong{kind="InvalidFlag"}': "0x4 1x20"},

@@ -43,4 +43,4 @@ def test_every_reason_on_the_conditions_page_exists_in_the_code() -> None:
     rows = re.findall(r"^\| (?:True|False) (\w+)", PAGE, re.MULTILINE)
 
     assert set(rows) <= known
-    assert camel_case(section("| condition |", "### Why")) <= known | {"NodeCapacity"}
+    assert camel_case(section("| condition |", "### Why")) <= known | {"NodeCapacity", "CpuSaturated"}

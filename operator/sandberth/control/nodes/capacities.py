@@ -18,11 +18,12 @@ from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import capacity_path, node_path
 from sandberth.kube.api.retries import failure_of, pause_after
-from sandberth.kube.names import FreshReason, NodeCapacityCondition, SchedulableReason
+from sandberth.kube.names import CpuSaturatedReason, FreshReason, NodeCapacityCondition, SchedulableReason
 from sandberth.kube.resources.nodecapacity import Amounts, FailingStarts, NodeCapacity, NodeCapacityView
 from sandberth.kube.resources.objects import Condition, next_condition
 
 LOG = logging.getLogger(__name__)
+_SATURATED_CPU_PERCENT = 95
 _REASON_BY_REJECTION = {
     Rejection.NODE_NOT_READY: SchedulableReason.NODE_NOT_READY,
     Rejection.CORDONED: SchedulableReason.CORDONED,
@@ -123,8 +124,8 @@ class Capacities:
 
     def _next_conditions(
         self, capacity: NodeCapacity, node: Node, now: datetime, now_s: float
-    ) -> tuple[Condition, Condition]:
-        """Return the conditions Fresh and Schedulable."""
+    ) -> tuple[Condition, ...]:
+        """Return the conditions Fresh and Schedulable, and CpuSaturated while it is true."""
         is_fresh, freshness = fresh_reason(node.account, now_s)
         old_fresh = capacity.status.condition(NodeCapacityCondition.FRESH)
         fresh = next_condition(old_fresh, NodeCapacityCondition.FRESH, is_fresh, freshness, now)
@@ -135,7 +136,14 @@ class Capacities:
         schedulable = next_condition(
             old_schedulable, NodeCapacityCondition.SCHEDULABLE, is_schedulable, reason, now, message=message
         )
-        return fresh, schedulable
+        if not is_cpu_saturated(node.account, now_s):
+            return fresh, schedulable
+
+        old_saturated = capacity.status.condition(NodeCapacityCondition.CPU_SATURATED)
+        saturated = next_condition(
+            old_saturated, NodeCapacityCondition.CPU_SATURATED, True, CpuSaturatedReason.OVERCOMMITTED, now
+        )
+        return fresh, schedulable, saturated
 
 
 def view_of(node: Node, mode: AccountingMode, now_s: float) -> NodeCapacityView:
@@ -168,6 +176,16 @@ def fresh_reason(account: Account, now_s: float) -> tuple[bool, FreshReason]:
             return False, FreshReason.STALE
         case Freshness.FRESH:
             return True, FreshReason.REPORTED
+
+
+def is_cpu_saturated(account: Account, now_s: float) -> bool:
+    """Return whether a node has promised more CPU than it has, and uses nearly all of it. Warm Pods are idle."""
+    used = account.last_report.used_cpu
+    if used is None or not account.sandboxes or account.freshness(now_s) is not Freshness.FRESH:
+        return False
+    allocatable = account.allocatable.cpu_millicores
+    promised = account.held_cpu - account.score.warm_cpu
+    return promised > allocatable and used * 100 >= _SATURATED_CPU_PERCENT * allocatable
 
 
 def schedulable_reason(node: Node, overcommit_percent: int, now_s: float) -> tuple[bool, SchedulableReason]:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from sandberth.control.nodes.capacities import schedulable_reason
+from sandberth.control.nodes.capacities import is_cpu_saturated, schedulable_reason
 from sandberth.core.accounting.account import Account
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
@@ -145,6 +145,11 @@ NODE_METRICS: Final = (
     ),
     NodeMetric("sandberth_node_used_cpu_cores", "CPU really used, by the node's last report.", _used_cpu),
     NodeMetric("sandberth_node_used_memory_bytes", "Memory really used, by the node's last report.", _used_memory),
+    NodeMetric(
+        "sandberth_node_cpu_saturated",
+        "1 if the node is overcommitted and nearly all of its CPU is in use, else 0.",
+        lambda sample: float(is_cpu_saturated(sample.account, sample.now_s)),
+    ),
 )
 
 

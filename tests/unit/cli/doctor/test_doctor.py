@@ -116,6 +116,23 @@ def test_doctor_accepts_id_reconciliation_as_accounting() -> None:
     assert "accounting=false has no effect" in found.message
 
 
+def a_saturated_capacity(name: str, since: str) -> Object:
+    capacity = a_capacity(name)
+    capacity["status"]["conditions"].append({"type": "CpuSaturated", "status": "True", "lastTransitionTime": since})
+    return capacity
+
+
+@pytest.mark.parametrize(("ceiling", "fix"), [("0", "set best-of-k-cpu-ceiling=100"), ("90", "lower it")])
+def test_doctor_warns_of_a_node_that_stays_saturated_but_not_of_a_spike(ceiling: str, fix: str) -> None:
+    capacities = [a_saturated_capacity("a", "2030-01-01T11:58:00Z"), a_saturated_capacity("b", "2030-01-01T11:59:30Z")]
+
+    [found] = findings(capacities=capacities, flags=SHIPPED_FLAGS | {"data": {"best-of-k-cpu-ceiling": ceiling}})
+
+    assert found.message.startswith("Sandboxes are being slowed")
+    assert found.message.endswith(": a")
+    assert fix in found.fix
+
+
 def without(mapping: Any, name: str, value: Any) -> dict[str, Any]:
     return {**mapping, name: value}
 

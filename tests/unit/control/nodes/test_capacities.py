@@ -1,10 +1,11 @@
-"""A NodeCapacity is recreated only after the API server confirms that the cached Node still exists."""
+"""Tests when a NodeCapacity is recreated, and when its node counts as saturated."""
 
 import pytest
 
-from sandberth.control.nodes.capacities import Capacities
+from sandberth.control.nodes.capacities import Capacities, is_cpu_saturated
 from sandberth.kube import names
 from sandberth.kube.api.paths import node_path
+from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable
 from tests.unit.fake_api import Harness, Object
 
 
@@ -52,3 +53,20 @@ async def test_nodecapacity_with_the_wrong_owner_is_recreated_only_if_the_api_se
     await Capacities(harness.state).ensure("node-a")
 
     assert api.calls == expected
+
+
+@pytest.mark.parametrize(
+    ("size", "used", "age_seconds", "expected"),
+    [
+        pytest.param(8000, 3900, 0, True, id="overcommitted and busy"),
+        pytest.param(8000, 3600, 0, False, id="some CPU is idle"),
+        pytest.param(4000, 4000, 0, False, id="not overcommitted"),
+        pytest.param(8000, 3900, 100, False, id="old report"),
+    ],
+)
+def test_node_is_saturated_only_if_it_is_overcommitted_and_known_to_be_busy(size, used, age_seconds, expected):
+    fleet = a_fleet(a_node(allocatable=an_allocatable(cpu_millicores=4000)))
+    fleet.ledger.pod_observed(a_pod(nominal=a_size(size, GIB)))
+    fleet.accept_report(a_report(sequence=2, used=a_size(used, GIB)), NOW_S)
+
+    assert is_cpu_saturated(fleet.by_name("node-a").account, NOW_S + age_seconds) is expected

@@ -17,6 +17,7 @@ from sandberth.cli.doctor.checks.objects import (
 from sandberth.cli.doctor.checks.ownerless import check_ownerless_pods
 from sandberth.cli.doctor.checks.pools import check_pools
 from sandberth.cli.doctor.checks.programs import check_operator, check_reporters
+from sandberth.cli.doctor.checks.saturation import check_saturation
 from sandberth.cli.doctor.checks.scheduler import check_scheduler
 from sandberth.cli.doctor.checks.settings import check_flags, check_host_features, check_node_settings
 from sandberth.cli.doctor.checks.shipped import Shipped
@@ -38,6 +39,7 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
         *check_host_features(installation),
         *check_network(installation),
         *check_coverage(installation, now),
+        *check_saturation(installation, now),
         *check_zombies(installation),
         *check_ownerless_pods(installation),
         *check_descheduler(installation),
