@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
-    from sandberth.cli.inspection.analysis.explanation import Explanation, MemoryUse, Now
+    from sandberth.cli.inspection.analysis.explanation import CpuUse, Explanation, MemoryUse, Now
     from sandberth.cli.inspection.analysis.podexplanation import PodExplanation
     from sandberth.core.placement.score import ScoredNode
     from sandberth.kube.api.client import Client
@@ -136,9 +136,7 @@ def _print(snapshot: "ClusterSnapshot", answer: "Explanation", *, wide: bool) ->
     where = f" on {status.node_name}" if status.node_name else ""
     typer.echo(printable(f"Sandbox {sandbox.namespace}/{sandbox.name}: {status.phase or 'new'}{where}"))
     _print_conditions(answer)
-    if (memory := answer.memory) is not None:
-        used, reserved, limit = map(bytes_text, astuple(memory))
-        typer.echo(f"\nMemory at the last report: it used {used}, with {reserved} reserved and a limit of {limit}.")
+    _print_usage(answer)
     if (unbound := answer.unbound) is not None:
         typer.echo(f"\nIts Pod has no node, and {unbound.waits_for}.")
         typer.echo(printable(f"  {unbound.autoscaler.message}."))
@@ -154,6 +152,17 @@ def _print(snapshot: "ClusterSnapshot", answer: "Explanation", *, wide: bool) ->
     elif answer.missing_right is not None:
         why = printable(answer.missing_right.message)
         typer.echo(f"Cannot compute the current decision: {why}; the ClusterRole sandberth-inspector allows it.")
+
+
+def _print_usage(answer: "Explanation") -> None:
+    if answer.cpu or answer.memory:
+        typer.echo()
+    if (cpu := answer.cpu) is not None:
+        used, size = map(format_cpu, astuple(cpu))
+        typer.echo(f"CPU at the last report: it used {used}, with a size of {size}.")
+    if (memory := answer.memory) is not None:
+        used, reserved, limit = map(bytes_text, astuple(memory))
+        typer.echo(f"Memory at the last report: it used {used}, with {reserved} reserved and a limit of {limit}.")
 
 
 def _print_conditions(answer: "Explanation") -> None:
@@ -227,6 +236,9 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
         if snapshot.parameters.memory_score:
             columns += _TERMS
             rows = [(*row, f"{c.cpu_term:.4f}", f"{c.memory_term:.4f}") for row, c in zip(rows, shown, strict=True)]
+        if any(c.usage_term for c in shown):
+            columns += (Column("USAGE-TERM", is_number=True),)
+            rows = [(*row, f"{c.usage_term:.4f}") for row, c in zip(rows, shown, strict=True)]
         if any(c.penalty for c in shown):
             columns += (Column("PENALTY", is_number=True),)
             rows = [(*row, f"{c.penalty:.4f}") for row, c in zip(rows, shown, strict=True)]
@@ -282,10 +294,16 @@ def _document(answer: "Explanation") -> dict[str, Any]:
         "conditions": [{**each.to_api(), "inWords": in_words(each, status.phase)} for each in status.conditions],
         "recorded": None if status.placement is None else status.placement.to_api(),
         "start": None if answer.start is None else {"warm": bool(answer.start.pool), **asdict(answer.start)},
+        "cpu": None if answer.cpu is None else _cpu_entry(answer.cpu),
         "memory": None if answer.memory is None else _memory_entry(answer.memory),
         "unboundPod": unbound and {"schedulerName": unbound.scheduler_name, "autoscaler": asdict(unbound.autoscaler)},
         "now": None if now is None else _now_entry(now),
     }
+
+
+def _cpu_entry(cpu: "CpuUse") -> dict[str, str]:
+    used, size = map(format_cpu, astuple(cpu))
+    return {"used": used, "size": size}
 
 
 def _memory_entry(memory: "MemoryUse") -> dict[str, str]:
@@ -302,6 +320,7 @@ def _now_entry(now: "Now") -> dict[str, Any]:
                 "score": round(each.score, 6),
                 "cpuTerm": round(each.cpu_term, 6),
                 "memoryTerm": round(each.memory_term, 6),
+                "usageTerm": round(each.usage_term, 6),
                 "penalty": round(each.penalty, 6),
                 "guesses": list(each.guesses),
                 "accounted": format_cpu(each.accounted_cpu),

@@ -285,10 +285,15 @@ def _summary_line(rows: "list[NodeRow]") -> str:
 def _flags_line(snapshot: "ClusterSnapshot") -> str:
     parameters = snapshot.parameters
     k = "all" if parameters.sample_size is None else parameters.sample_size
-    return (
+    line = (
         f"{parameters.mode.value} mode, K={k} ({parameters.sampler.value}), R={parameters.overcommit_percent}%, "
         f"alpha={parameters.alpha_percent}%"
-    ) + (f", target load {parameters.target_load_percent}%" if parameters.target_load_percent else "")
+    )
+    if parameters.target_load_percent:
+        line += f", target load {parameters.target_load_percent}%"
+    if parameters.cpu_ceiling_percent:
+        line += f", CPU ceiling {parameters.cpu_ceiling_percent}%"
+    return line
 
 
 def _entry(row: "NodeRow") -> dict[str, Any]:

@@ -169,6 +169,16 @@ def test_explanation_of_the_memory_ceiling_gives_the_use_and_what_young_sandboxe
     assert "best-of-k-memory-ceiling" in obstacle.remedy
 
 
+def test_explanation_of_a_cpu_ceiling_of_100_does_not_suggest_raising_it() -> None:
+    fleet = a_fleet(a_node(allocatable=an_allocatable(cpu_millicores=4000)))
+    fleet.ledger.pod_observed(a_pod(nominal=a_size(4000, GIB), requests=Requests(1, GIB)))
+
+    obstacle = obstacle_for(fleet, Parameters(cpu_ceiling_percent=100))
+
+    assert "would use 4 of CPU, with 4 asked for by young Sandboxes; its ceiling of 4" in obstacle.lacking
+    assert "turn off the flag best-of-k-cpu-ceiling" in obstacle.remedy
+
+
 def test_placement_explanation_says_when_a_request_exceeds_a_whole_node() -> None:
     obstacle = obstacle_for(a_fleet(), cpu_millicores=9000)
 

@@ -11,6 +11,7 @@ from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.unboundpod import UnboundPod, explain_unbound
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims, why_no_pool
 from sandberth.control.cache.cachedsandbox import cached_sandbox
+from sandberth.core.accounting.profiles import CPU, MEMORY, Resource
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.bestofk import choose, rank_all
 from sandberth.core.placement.choice import ImageChoice
@@ -24,6 +25,7 @@ from sandberth.kube.names import SandboxCondition
 from sandberth.kube.podbuilding.admitted import as_admitted
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.resources.objects import describe
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
 # Extracts the pool and the reason for a cold start from the message of a Sandbox's Placed condition.
@@ -64,6 +66,12 @@ class Start:
 
 
 @dataclass(frozen=True, slots=True)
+class CpuUse:
+    used_millicores: int
+    size_millicores: int
+
+
+@dataclass(frozen=True, slots=True)
 class MemoryUse:
     used_bytes: int
     reserved_bytes: int
@@ -83,7 +91,9 @@ class Explanation:
     missing_right: ApiError | None = None
     start: Start | None = None  # How the Sandbox started (warm or cold), or None if it has no Pod.
     unbound: UnboundPod | None = None
-    memory: MemoryUse | None = None  # It is None unless the node's last report has a figure for the Sandbox.
+    # These are None unless the node's last report has a figure for the Sandbox.
+    cpu: CpuUse | None = None
+    memory: MemoryUse | None = None
 
 
 async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Explanation:
@@ -103,9 +113,11 @@ async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Expla
         # The Pod comes first, because a user who may read only this namespace cannot take the snapshot.
         unbound = await _unbound_pod(snapshot, sandbox) if waits else None
         await snapshot.take()
-        memory = _memory_use(snapshot, sandbox)
+        pod = snapshot.state.pod_of(sandbox.uid)
+        cpu = None if pod is None else _cpu_use(snapshot, pod)
+        memory = None if pod is None else _memory_use(snapshot, pod)
         now = await now_of(snapshot, sandbox)
-        return Explanation(sandbox, waits, now, None, _start(sandbox, snapshot), unbound, memory)
+        return Explanation(sandbox, waits, now, None, _start(sandbox, snapshot), unbound, cpu, memory)
     except ApiError as error:
         if error.status != HTTPStatus.FORBIDDEN:
             raise
@@ -119,13 +131,21 @@ async def _unbound_pod(snapshot: ClusterSnapshot, sandbox: Sandbox) -> UnboundPo
     return await explain_unbound(snapshot.state.api.client, pod)
 
 
-def _memory_use(snapshot: ClusterSnapshot, sandbox: Sandbox) -> MemoryUse | None:
-    pod = snapshot.state.pod_of(sandbox.uid)
-    node = None if pod is None or pod.terminal else snapshot.fleet.by_name(pod.node_name)
-    report = None if node is None else node.account.report
-    if pod is None or report is None or report.sandbox_memory is None:
+def _reported_usage(snapshot: ClusterSnapshot, pod: PodFacts, resource: Resource) -> int | None:
+    node = None if pod.terminal else snapshot.fleet.by_name(pod.node_name)
+    if node is None or node.account.report is None:
         return None
-    used = report.sandbox_memory.get(pod.attempt_id or "")
+    figures = resource.figures(node.account.report) or {}
+    return figures.get(pod.attempt_id or "")
+
+
+def _cpu_use(snapshot: ClusterSnapshot, pod: PodFacts) -> CpuUse | None:
+    used = _reported_usage(snapshot, pod, CPU)
+    return None if used is None else CpuUse(used, pod.nominal.cpu_millicores)
+
+
+def _memory_use(snapshot: ClusterSnapshot, pod: PodFacts) -> MemoryUse | None:
+    used = _reported_usage(snapshot, pod, MEMORY)
     reserved = pod.nominal.memory_bytes
     return None if used is None else MemoryUse(used, reserved, reserved + pod.requests.memory_burst_bytes)
 

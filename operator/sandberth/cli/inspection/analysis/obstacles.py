@@ -2,13 +2,15 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
 from sandberth.cli.inspection.analysis.nodes import natural
-from sandberth.core.accounting.profiles import MEMORY
+from sandberth.core.accounting.profiles import CPU
 from sandberth.core.accounting.usage import expected_usage
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Rejection
+from sandberth.core.placement.ceilings import CEILINGS, Ceiling
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
@@ -120,18 +122,28 @@ def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> 
     return max(nominal, requested, key=lambda lack: lack.amount)
 
 
-def _ceiling(node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
+def _ceiling(ceiling: Ceiling, node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
     account = node.account
-    total = node.facts.allocatable.memory_bytes
-    used = expected_usage(account, MEMORY, account.last_report.seen_at_s).high
-    ceiling = total * parameters.memory_ceiling_percent // 100
-    young = sum(each.nominal.memory_bytes for each in account.allocations.values() if each.attempt_id and each.is_young)
+    resource = ceiling.resource
+    formats = _CORES if resource is CPU else _BYTES
+    total = resource.amount(node.facts.allocatable)
+    used = expected_usage(account, resource, account.last_report.seen_at_s).high
+    percent = ceiling.percent(parameters)
+    limit = total * percent // 100
+    sandboxes = [each for each in account.allocations.values() if each.attempt_id]
+    young = sum(resource.amount(each.nominal) for each in sandboxes if each.is_young)
+    verb = "reserved" if resource.is_reserved else "asked for"
 
     def text(formatted: Callable[[int], str]) -> str:
-        since = f", with {formatted(young)} reserved by young Sandboxes" if young else ""
-        return f"would use {formatted(used)} of memory{since}; its ceiling of {formatted(ceiling)} leaves no room"
+        usage = f"would use {formatted(used)} of {resource.name}"
+        if young:
+            usage += f", with {formatted(young)} {verb} by young Sandboxes"
+        return f"{usage}; its ceiling of {formatted(limit)} leaves no room"
 
-    return Lack(used - ceiling, text(format_bytes), rounded_text=text(lambda amount: _BYTES.rounded(amount, total)))
+    rounded_text = text(lambda amount: formats.rounded(amount, total))
+    change = "raise" if percent < 100 else "turn off"
+    remedy = f"wait for the use to fall, add a node, or {change} the flag {ceiling.flag}"
+    return Lack(used - limit, text(formats.exact), rounded_text=rounded_text, remedy=remedy)
 
 
 def _storage(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
@@ -231,7 +243,7 @@ _LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
     Rejection.OVERCOMMIT: _overcommit,
     Rejection.CPU: _cpu,
     Rejection.MEMORY: _memory,
-    Rejection.MEMORY_CEILING: _ceiling,
+    **{ceiling.rejection: partial(_ceiling, ceiling) for ceiling in CEILINGS},
     Rejection.EPHEMERAL_STORAGE: _storage,
     Rejection.EXTENDED: _extended,
     Rejection.PODS: _pods,
@@ -261,7 +273,6 @@ _REMEDIES: Mapping[Rejection, str] = {
     Rejection.OVERCOMMIT: _FREE_CAPACITY + _MORE_OVERCOMMIT,
     Rejection.CPU: _FREE_CAPACITY,
     Rejection.MEMORY: _FREE_CAPACITY,
-    Rejection.MEMORY_CEILING: "wait for the use to fall, add a node, or raise the flag best-of-k-memory-ceiling",
     Rejection.EPHEMERAL_STORAGE: _FREE_CAPACITY,
     Rejection.EXTENDED: _FREE_CAPACITY,
     Rejection.PODS: "a Pod on such a node must end, or its kubelet allow more (maxPods)",
