@@ -8,28 +8,24 @@ minutes, as a kubelet does. The use in a report is up to 11 s old. There is no p
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import count
 from random import Random
 from typing import Any, NamedTuple
 
-from sandberth.core.accounting.ledger import Ledger, PodAllocation
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.nodes.facts import Allocatable, NodeFacts
-from sandberth.core.nodes.report import Report
-from sandberth.core.placement.bestofk import choose, reserve
+from sandberth.core.nodes.facts import Allocatable
 from sandberth.core.placement.fit import Requirements
-from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
-from sandberth.core.placement.request import Request
 from sandberth.core.quantity import format_bytes
-from sandberth.core.resources import Requests, Resources
+from sandberth.core.resources import Requests
 from sandberth.lab.sim.node import GIB, MANY_PODS
 from sandberth.lab.sim.options import MemorySize
+from sandberth.lab.sim.placers import ReplayedPod, SandboxPlacer
+from sandberth.lab.sim.replay import Replay
 from sandberth.lab.sim.settings import Settings
 from sandberth.lab.sim.traces import Trace, generate_traces
 
 MIB = 2**20
-# The fields of `Settings` that a replay can vary.
+# The fields of `Settings` that this scenario can vary.
 SHARED_SETTINGS = (
     "nodes",
     "node_cpu",
@@ -46,7 +42,6 @@ SHARED_SETTINGS = (
 )
 _SIZE_MILLICORES = 1000
 _USED_MILLICORES = 90
-_REPORT_SECONDS = 20
 _OLDEST_SAMPLE_SECONDS = 11
 _CLOSED_SECONDS = 300
 _STARTS_A_SECOND = 4  # On each node, on average.
@@ -55,7 +50,7 @@ _IDLE_MIB = 5
 
 @dataclass(frozen=True, slots=True)
 class MemorySettings:
-    """The settings that only a replay has. Each of `sizes` runs separately on the same backlog."""
+    """The settings that only this scenario has. Each of `sizes` runs separately on the same backlog."""
 
     sizes: tuple[MemorySize, ...] = (
         MemorySize(512 * MIB, 512 * MIB),
@@ -76,7 +71,7 @@ class _Task(NamedTuple):
 
 
 class _Sandbox(NamedTuple):
-    pod: PodAllocation
+    pod: ReplayedPod
     task: _Task
     started_s: int
 
@@ -99,46 +94,49 @@ class _Tally:
     most_used_bytes: int = 0
 
 
-class _Replay:
+class _MemoryReplay(Replay[_Node]):
     """One run of one size in one accounting mode, which adds its figures to `tally`."""
 
     def __init__(
-        self, settings: Settings, memory: MemorySettings, size: MemorySize, mode: AccountingMode, tally: _Tally
+        self,
+        settings: Settings,
+        memory: MemorySettings,
+        size: MemorySize,
+        mode: AccountingMode,
+        tally: _Tally,
+        *,
+        number: int,
     ) -> None:
         self._settings = settings
         self._memory = memory
         self._size = size
         self._tally = tally
-        self._parameters = replace(
-            settings.parameters(mode), memory_ceiling_percent=memory.ceiling_percent, memory_score=True
-        )
         self._bytes_per_sample = MIB * memory.scale
         reserved, limit = size
         requests = Requests(_SIZE_MILLICORES, reserved, memory_burst_bytes=limit - reserved)
         self._requirements = Requirements(requests.size, requests, divides_cpu=True)
-        self._fleet = Fleet(Ledger())
-        self._attempt_ids = map(str, count())
+        seed = f"{settings.seed}/{number}"
+        self._backlog = self._endless_tasks(Random(f"{seed}/backlog"))
+        self._rng = Random(f"{seed}/placement")
         self._nodes = {name: _Node(name) for name in (f"node-{index}" for index in range(settings.nodes))}
-        for index, node in enumerate(self._nodes.values()):
+        allocatable = {}
+        for index, name in enumerate(self._nodes):
             millicores = round(1000 * settings.node_cpu[index % len(settings.node_cpu)])
-            allocatable = Allocatable(millicores, memory.node_bytes, 0, MANY_PODS)
-            self._fleet.observe_node(NodeFacts(node.name, node.name, {}, (), True, False, allocatable))
-            self._report(node, 0, {})
+            allocatable[name] = Allocatable(millicores, memory.node_bytes, 0, MANY_PODS)
+        parameters = replace(
+            settings.parameters(mode), memory_ceiling_percent=memory.ceiling_percent, memory_score=True
+        )
+        self._placer = SandboxPlacer(allocatable, parameters, self._rng)
 
-    def run(self, number: int) -> None:
-        seed = f"{self._settings.seed}/{number}"
-        backlog = self._backlog(Random(f"{seed}/backlog"))
-        rng = Random(f"{seed}/placement")
-        for now_s in range(1, max(1, round(self._settings.duration)) + 1):
-            for _ in range(_STARTS_A_SECOND * len(self._nodes)):
-                if not self._start_next(backlog, rng, now_s):
-                    break
-            for index, node in enumerate(self._nodes.values()):
-                if (now_s + index * _REPORT_SECONDS // len(self._nodes)) % _REPORT_SECONDS == 0:
-                    self._report(node, now_s, rng.choice(node.samples))
-                self._advance(node, now_s)
+    def run(self) -> None:
+        for name in self._nodes:
+            self._placer.report(name, (), 0, used_millicores=0, sandbox_memory={})
+        self._loop(list(self._nodes.values()), step_seconds=1)
 
-    def _backlog(self, rng: Random) -> Iterator[_Task]:
+    def _is_over(self, now_s: int) -> bool:
+        return now_s >= max(1, round(self._settings.duration))
+
+    def _endless_tasks(self, rng: Random) -> Iterator[_Task]:
         tasks = [self._task_of(trace) for trace in self._memory.traces or generate_traces(rng)]
         while True:
             yield from [rng.choice(tasks)] * self._settings.group_size
@@ -152,20 +150,12 @@ class _Replay:
                 return _Task(trace, second, "killed")
         return _Task(trace, len(trace), "finished")
 
-    def _start_next(self, backlog: Iterator[_Task], rng: Random, now_s: int) -> bool:
-        attempt_id = next(self._attempt_ids)
-        requirements = self._requirements
-        choice = choose(request := Request(self._fleet, requirements, self._parameters, rng, now_s))
-        if choice.chosen is None:
-            return False
-        reserve(request, attempt_id, choice.chosen.node)
-        node = self._nodes[choice.chosen.node.facts.name]
-        requests = requirements.requests_at(self._settings.overcommit)
-        pod = PodAllocation(f"pod {attempt_id}", attempt_id, node.name, requirements.nominal, requests)
-        self._fleet.ledger.create_answered(pod, 1)
-        self._fleet.ledger.pod_observed(pod)
-        node.running[attempt_id] = _Sandbox(pod, next(backlog), now_s)
-        return True
+    def _start_waiting(self, now_s: int) -> None:
+        for _ in range(_STARTS_A_SECOND * len(self._nodes)):
+            pod = self._placer.place(self._requirements, now_s)
+            if pod is None:
+                return
+            self._nodes[pod.node_name].running[pod.attempt_id] = _Sandbox(pod, next(self._backlog), now_s)
 
     def _advance(self, node: _Node, now_s: int) -> None:
         samples: dict[str, float] = {}
@@ -181,7 +171,7 @@ class _Replay:
             self._end(node, largest, "evicted")
             node.opens_at_s = now_s + _CLOSED_SECONDS
         if node.opens_at_s - now_s in {0, _CLOSED_SECONDS}:
-            self._fleet.observe_node(replace(self._fleet.nodes[node.name].facts, cordoned=now_s < node.opens_at_s))
+            self._placer.set_cordoned(node.name, cordoned=now_s < node.opens_at_s)
         node.samples.append(samples)
         tally = self._tally
         tally.node_seconds += 1
@@ -190,24 +180,15 @@ class _Replay:
         tally.most_used_bytes = max(tally.most_used_bytes, used_bytes)
 
     def _end(self, node: _Node, attempt_id: str, outcome: str) -> None:
-        self._fleet.ledger.pod_ended(node.running.pop(attempt_id).pod.pod_uid, attempt_id, node.name)
+        self._placer.end(node.running.pop(attempt_id).pod)
         self._tally.outcomes[outcome] += 1
 
-    def _report(self, node: _Node, now_s: int, samples: dict[str, float]) -> None:
-        running = len(node.running)
+    def _report(self, node: _Node, now_s: int) -> None:
+        samples = self._rng.choice(node.samples)
         by_sandbox = {attempt_id: round(sample * self._bytes_per_sample) for attempt_id, sample in samples.items()}
-        report = Report(
-            history=node.name,
-            epoch=1,
-            sequence=now_s,
-            node_uid=node.name,
-            interval_seconds=_REPORT_SECONDS,
-            allocated=Resources(running * _SIZE_MILLICORES, running * self._size.reserved_bytes),
-            used=Resources(running * _USED_MILLICORES, sum(by_sandbox.values())),
-            sandboxes=dict.fromkeys(node.running, self._requirements.nominal),
-            sandbox_memory=by_sandbox,
-        )
-        self._fleet.accept_report(report, now_s)
+        pods = [sandbox.pod for sandbox in node.running.values()]
+        used_millicores = len(pods) * _USED_MILLICORES
+        self._placer.report(node.name, pods, now_s, used_millicores=used_millicores, sandbox_memory=by_sandbox)
 
 
 def replay_all(
@@ -219,7 +200,7 @@ def replay_all(
     for index, (mode, size) in enumerate(cases):
         tally = _Tally()
         for number in range(settings.repeat):
-            _Replay(settings, memory, size, mode, tally).run(number)
+            _MemoryReplay(settings, memory, size, mode, tally, number=number).run()
             progress((index + (number + 1) / settings.repeat) / len(cases))
         outcomes = tally.outcomes
         ended = max(1, tally.outcomes.total())
