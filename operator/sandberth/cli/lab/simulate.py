@@ -18,7 +18,7 @@ from sandberth.core.wording import counted
 from sandberth.lab.bench.parameters import Arrivals
 from sandberth.lab.sim import options
 from sandberth.lab.sim.distributions import parse_times
-from sandberth.lab.sim.traces import MAX_FILE_MIB, read_traces
+from sandberth.lab.sim.traces import CPU_FIELD, MAX_FILE_MIB, read_traces
 from sandberth.reporter.settings import Phase
 
 if TYPE_CHECKING:
@@ -32,6 +32,7 @@ _OPERATOR = "The operator"
 _POOL = "Warm pool"
 _IMAGES = "Images"
 _MEMORY = "Scenario memory"
+_CPU = "Scenario cpu"
 _RESULT = "Runs and output"
 
 
@@ -47,6 +48,14 @@ class ScenarioName(StrEnum):
     EVALUATION = "evaluation"
     DAY = "day"
     MEMORY = "memory"
+    CPU = "cpu"
+
+
+# The scenarios that replay traces, each with the options that only a replay has.
+_REPLAY_OPTIONS = {
+    ScenarioName.MEMORY: ("traces", "memory", "memory_scale", "memory_idle", "memory_ceiling", "node_memory"),
+    ScenarioName.CPU: ("traces", "workload", "cpu_ceiling"),
+}
 
 
 def _option(panel: str, text: str, **limits: Any) -> Any:
@@ -175,9 +184,9 @@ def simulate(
     traces: Annotated[
         Path | None,
         _option(
-            _MEMORY,
-            f'JSON file of at most {MAX_FILE_MIB} MiB: a list of runs, each with "mib", a list of its memory use in '
-            "each second. (built-in coding agents)",
+            _WORK,
+            f"JSON file of at most {MAX_FILE_MIB} MiB: a list of runs, each with a list of its usage in each second. "
+            'The scenario memory reads "mib"; cpu reads "cores", and limits an agent to one. (built-in coding agents)',
         ),
     ] = None,
     memory: Annotated[
@@ -191,6 +200,10 @@ def simulate(
         int | None, _option(_MEMORY, "Memory ceiling in percent; 0 is off. (80)", min=0, max=100)
     ] = None,
     node_memory: Annotated[str | None, _option(_MEMORY, "Memory of a node. (32Gi)")] = None,
+    workload: Annotated[str | None, _option(_CPU, "Workloads to run, such as mixed,backlog; see above. (all)")] = None,
+    cpu_ceiling: Annotated[
+        int | None, _option(_CPU, "CPU ceiling in percent, which is compared with none. (100)", min=1, max=100)
+    ] = None,
     measure_after: Annotated[
         str | None, _option(_RESULT, "Measure each second from here and average; end: once, at the end. (article: end)")
     ] = None,
@@ -211,7 +224,13 @@ def simulate(
     reports), unequal (nodes of 48 to 192 CPUs), chaos (two operators, failing nodes, everything at once), evaluation
     (groups of 8 sandboxes from 400 large images, without and with image locality), day (an autoscaler, without and
     with a target load), memory (an endless backlog of coding agents on 10 nodes of 16 CPUs, with several memory sizes;
-    the built-in agents have the quantiles of the AgentCgroup study).
+    the built-in agents have the quantiles of the AgentCgroup study), cpu (how much jobs are slowed on 12 nodes of 16
+    CPUs, as Sandboxes without and with the CPU ceiling, and as plain Pods).
+
+    Workloads of the scenario cpu: mixed (agents and builds), one-namespace (the same in one namespace), hidden-load
+    (load that no request shows), waves (of builds, among agents) and look-alike (heavy and light agents of one size)
+    arrive during --duration. backlog (builds), first-burst (agents) and short-idle (idle jobs of about 12 s) arrive
+    at once.
 
     Times are in seconds: X, A-B (uniform), exp:X (mean X) or lognormal:X,S (median X, sigma S).
 
@@ -226,6 +245,8 @@ def simulate(
     Example: sandberth simulate --scenario evaluation
 
     Example: sandberth simulate --scenario memory --memory 6Gi,512Mi-8Gi --memory-scale 3
+
+    Example: sandberth simulate --scenario cpu --workload backlog,first-burst
     """
     given = {
         "duration": duration,
@@ -258,7 +279,7 @@ def simulate(
         "autoscaler": autoscaler,
         "target_load": target_load,
     }
-    changes = {name: value for name, value in given.items() if value is not None}
+    changes = _without_none(given)
     if burst and rate is None:
         changes |= {"rate": 0.0, "rate_is_per_node": False}
     parsers: list[tuple[str, str | None, Callable[[str], dict[str, Any]]]] = [
@@ -278,10 +299,10 @@ def simulate(
     ]
     for name, text, parse in parsers:
         changes |= _parsed(name, text, parse) or {}
-    if (source := call.get_parameter_source("accounting")) is not None and source.name == "DEFAULT":
+    if not _is_given(call, "accounting"):
         del changes["accounting"]  # Without --accounting, the scenario decides which accounting modes are compared.
     changes |= {"seed": seed, "repeat": repeat}
-    _check_memory_options(call, scenario)
+    _check_replay_options(call, scenario)
     if scenario is ScenarioName.MEMORY:
         memory_changes = {
             "traces": _parsed("traces", traces, read_traces),
@@ -291,7 +312,14 @@ def simulate(
             "ceiling_percent": memory_ceiling,
             "node_bytes": _parsed("node-memory", node_memory, options.memory_bytes),
         }
-        _replay(changes, {name: value for name, value in memory_changes.items() if value is not None}, output)
+        _replay_memory(changes, _without_none(memory_changes), output)
+    elif scenario is ScenarioName.CPU:
+        cpu_changes = {
+            "traces": _parsed("traces", traces, lambda path: read_traces(path, CPU_FIELD)),
+            "workloads": _parsed("workload", workload, options.cpu_workloads),
+            "ceiling_percent": cpu_ceiling,
+        }
+        _replay_cpu(changes, _without_none(cpu_changes), output)
     else:
         _check_plot(plot)
         _simulate(scenario.value, changes, workers, output, plot)
@@ -304,20 +332,32 @@ def _parsed(name: str, value: Any, parse: Callable[[Any], Any]) -> Any:
         raise typer.BadParameter(str(error), param_hint=f"'--{name}'") from error
 
 
-def _check_memory_options(call: typer.Context, scenario: ScenarioName) -> None:
-    """Reject the options of the scenario `memory` in other scenarios, and those that it would ignore."""
-    from sandberth.lab.sim.memory import SHARED_SETTINGS  # noqa: PLC0415
+def _without_none(values: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if value is not None}
 
-    own = ("traces", "memory", "memory_scale", "memory_idle", "memory_ceiling", "node_memory")
-    for name in (name for name, value in call.params.items() if value is not None):
+
+def _is_given(call: typer.Context, name: str) -> bool:
+    source = call.get_parameter_source(name)
+    return source is not None and source.name != "DEFAULT"
+
+
+def _check_replay_options(call: typer.Context, scenario: ScenarioName) -> None:
+    """Reject the options of a replay in other scenarios, and those that a replay would ignore."""
+    from sandberth.lab.sim import cpu, memory  # noqa: PLC0415
+
+    shared = {ScenarioName.MEMORY: memory.SHARED_SETTINGS, ScenarioName.CPU: cpu.SHARED_SETTINGS}
+    for name in call.params:
+        owners = [owner for owner, names in _REPLAY_OPTIONS.items() if name in names]
+        if scenario in owners or not _is_given(call, name):
+            continue
         hint = f"'--{name.replace('_', '-')}'"
-        if scenario is not ScenarioName.MEMORY and name in own:
-            raise typer.BadParameter("needs --scenario memory", param_hint=hint)
-        if scenario is ScenarioName.MEMORY and name not in {"scenario", "output", *own, *SHARED_SETTINGS}:
-            raise typer.BadParameter("has no effect in the scenario memory; leave it out", param_hint=hint)
+        if owners:
+            raise typer.BadParameter(f"needs --scenario {' or '.join(owners)}", param_hint=hint)
+        if scenario in shared and name not in {"scenario", "output", *shared[scenario]}:
+            raise typer.BadParameter(f"has no effect in the scenario {scenario}; leave it out", param_hint=hint)
 
 
-def _replay(changes: dict[str, Any], memory_changes: dict[str, Any], output: TableOrJson) -> None:
+def _replay_memory(changes: dict[str, Any], memory_changes: dict[str, Any], output: TableOrJson) -> None:
     from sandberth.lab.sim import text  # noqa: PLC0415
     from sandberth.lab.sim.memory import MemorySettings, parameters_as_json, replay_all  # noqa: PLC0415
     from sandberth.lab.sim.progress import progress_bar  # noqa: PLC0415
@@ -334,6 +374,25 @@ def _replay(changes: dict[str, Any], memory_changes: dict[str, Any], output: Tab
         typer.echo(json.dumps(results, indent=2))
     else:
         _print_table(text.memory_table(replays), text.MEMORY_LEGEND)
+
+
+def _replay_cpu(changes: dict[str, Any], cpu_changes: dict[str, Any], output: TableOrJson) -> None:
+    from sandberth.lab.sim import text  # noqa: PLC0415
+    from sandberth.lab.sim.cpu import CpuSettings, parameters_as_json, replay_all  # noqa: PLC0415
+    from sandberth.lab.sim.progress import progress_bar  # noqa: PLC0415
+    from sandberth.lab.sim.scenarios import SCENARIOS  # noqa: PLC0415
+
+    settings = replace(SCENARIOS[ScenarioName.CPU], **changes)
+    cpu = CpuSettings(**cpu_changes)
+    if settings.overcommit < 100:  # A build might fit on no node, and the run would never end.
+        raise typer.BadParameter("must be at least 100 in the scenario cpu", param_hint="'--overcommit'")
+    with interruptible(), progress_bar(ScenarioName.CPU) as progress:
+        replays = replay_all(settings, cpu, progress)
+    if output is TableOrJson.JSON:
+        results = {"parameters": parameters_as_json(settings, cpu), "runs": settings.repeat, "replays": replays}
+        typer.echo(json.dumps(results, indent=2))
+    else:
+        _print_table(text.cpu_table(replays), text.CPU_LEGEND)
 
 
 def _simulate(

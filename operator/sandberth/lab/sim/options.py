@@ -1,11 +1,14 @@
 """Parsers for the options of `sandberth simulate`. Each raises ValueError with the reason for invalid text."""
 
 import re
-from typing import NamedTuple
+from enum import StrEnum
+from typing import NamedTuple, TypeVar
 
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.quantity import QuantityError, format_bytes, size_quantity, whole_bytes
 from sandberth.lab.sim.distributions import Distribution, parse_times
+
+E = TypeVar("E", bound=StrEnum)
 
 MAX_RUN_SECONDS = 7 * 86_400
 
@@ -16,6 +19,17 @@ class MemorySize(NamedTuple):
 
     def __str__(self) -> str:
         return "-".join(map(format_bytes, dict.fromkeys(self)))
+
+
+class CpuWorkload(StrEnum):
+    MIXED = "mixed"
+    ONE_NAMESPACE = "one-namespace"
+    HIDDEN_LOAD = "hidden-load"
+    WAVES = "waves"
+    BACKLOG = "backlog"
+    LOOK_ALIKE = "look-alike"
+    FIRST_BURST = "first-burst"
+    SHORT_IDLE = "short-idle"
 
 
 def times_or_none(text: str) -> Distribution | None:
@@ -84,14 +98,22 @@ def sample_size(text: str) -> int | None:
 
 
 def modes(text: str) -> tuple[AccountingMode, ...]:
-    """Parse a comma-separated list of accounting modes, or "all". Duplicates are dropped."""
+    return _members(text, AccountingMode)
+
+
+def cpu_workloads(text: str) -> tuple[CpuWorkload, ...]:
+    return _members(text, CpuWorkload)
+
+
+def _members(text: str, choices: type[E]) -> tuple[E, ...]:
+    """Parse a comma-separated list of names, or "all". Duplicates are dropped."""
     if text.strip() == "all":
-        return tuple(AccountingMode)
+        return tuple(choices)
     names = list(dict.fromkeys(part.strip() for part in text.split(",")))
     for name in names:
-        if name not in list(AccountingMode):
-            raise ValueError(f"{name!r} is not one of {', '.join(AccountingMode)}, all")
-    return tuple(AccountingMode(name) for name in names)
+        if name not in list(choices):
+            raise ValueError(f"{name!r} is not one of {', '.join(choices)}, all")
+    return tuple(choices(name) for name in names)
 
 
 def _number(text: str, least: float, most: float) -> float:

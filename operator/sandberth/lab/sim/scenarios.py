@@ -111,5 +111,12 @@ _DIFFERENCES: dict[str, dict[str, Any]] = {
         "accounting": (AccountingMode.OPTIMISTIC,),
         "projected_usage": True,
     },
+    # `cpu.py` runs this one. Jobs arrive during `duration`, and a run goes on until they have finished.
+    "cpu": {
+        "nodes": 12,
+        "duration": 2400,
+        "accounting": (AccountingMode.OPTIMISTIC,),
+        "projected_usage": True,
+    },
 }
 SCENARIOS = {name: Settings(scenario=name, **differences) for name, differences in _DIFFERENCES.items()}

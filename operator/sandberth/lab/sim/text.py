@@ -32,6 +32,11 @@ MEMORY_LEGEND = (
     "MEMORY: one size, or reserved-limit. KILLED: share of the ended sandboxes that exceeded their limit. EVICTED:\n"
     "share that a node without free memory ended. MEAN, MAX: sandboxes on a node. FULLEST: a node's highest memory use."
 )
+CPU_LEGEND = (
+    "+ceiling: the CPU ceiling is on. pods: plain Pods that request a quarter of their size, or what they really use.\n"
+    "SLOWED: share of the CPU work that ran below 80% of its speed. MEAN WAIT: seconds until a job gets a node.\n"
+    "LAST FINISH: seconds until all jobs have finished. All are means over the runs."
+)
 
 
 def table(results: dict[str, Any], runs: int) -> Table:
@@ -112,6 +117,22 @@ def memory_table(replays: Sequence[dict[str, Any]]) -> Table:
             f"{found['mean_on_a_node']:.1f}",
             str(found["most_on_a_node"]),
             f"{found['fullest_percent']:.0f}%",
+        )
+    return result
+
+
+def cpu_table(replays: Sequence[dict[str, Any]]) -> Table:
+    """Return a table of how much each workload was slowed and delayed, as Sandboxes and as plain Pods."""
+    result = Table("WORKLOAD", "RUN AS", box=None, header_style="bold", pad_edge=False)
+    for heading in ("SLOWED", "MEAN WAIT", "LAST FINISH"):
+        result.add_column(heading, justify="right", no_wrap=True)
+    for found in replays:
+        result.add_row(
+            found["workload"],
+            found["run_as"],
+            f"{found['slowed_percent']:.1f}%",
+            f"{found['mean_wait_seconds']:.1f}",
+            f"{found['last_finish_seconds']:.0f}",
         )
     return result
 

@@ -269,10 +269,36 @@ def test_simulate_memory_scenario_applies_the_ceiling_option_and_repeats_itself_
         ("--scenario memory --memory 64Gi", "--node-memory"),
         ("--scenario memory --memory-scale nan", "--memory-scale"),
         ("--scenario memory --traces missing.json", "No such file"),
+        ("--traces missing.json", "needs --scenario memory or cpu"),
+        ("--cpu-ceiling 90", "needs --scenario cpu"),
+        ("--scenario memory --workload mixed", "needs --scenario cpu"),
+        ("--scenario cpu --memory 1Gi", "needs --scenario memory"),
+        ("--scenario cpu --accounting all", "no effect in the scenario cpu"),
+        ("--scenario cpu --workload builds", "not one of mixed, one-namespace"),
+        ("--scenario cpu --overcommit 10", "at least 100"),
     ],
 )
-def test_simulate_error_for_invalid_memory_options_names_the_fix(arguments, fix):
+def test_simulate_error_for_invalid_replay_options_names_the_fix(arguments, fix):
     code, _, errors = run(*arguments.split())
 
     assert code == 2
     assert fix in " ".join(errors.replace("│", "").split())
+
+
+def test_simulate_cpu_scenario_replays_the_cores_of_a_traces_file_up_to_the_size_of_an_agent(tmp_path):
+    (tmp_path / "traces.json").write_text(json.dumps([{"cores": [3] * 10}]))
+    arguments = "--scenario cpu --nodes 1 --workload first-burst"
+
+    _, output, _ = run(*arguments.split(), "--traces", str(tmp_path / "traces.json"))
+
+    assert "pods-quarter 100.0% 0.0 38 first-burst pods-ideal 0.0% 14.0 40" in " ".join(output.split())
+
+
+def test_simulate_cpu_scenario_applies_the_ceiling_option_and_repeats_itself_for_a_seed():
+    arguments = "--scenario cpu --nodes 1 --workload first-burst --output json --cpu-ceiling"
+
+    first, second, low = (json.loads(run(*arguments.split(), percent)[1]) for percent in ("100", "100", "5"))
+
+    assert first == second
+    assert low["parameters"]["cpu_ceiling"] == 5
+    assert [row["run_as"] for row in low["replays"] if row not in first["replays"]] == ["sandboxes+ceiling"]

@@ -3,7 +3,7 @@ from statistics import median
 
 import pytest
 
-from sandberth.lab.sim.traces import MAX_FILE_MIB, generate_traces, read_traces
+from sandberth.lab.sim.traces import CPU_FIELD, MAX_FILE_MIB, generate_cpu_traces, generate_traces, read_traces
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -54,3 +54,29 @@ def test_traces_file_above_the_size_limit_is_rejected(tmp_path):
 
     with pytest.raises(ValueError, match="larger than 16 MiB"):
         read_traces(path)
+
+
+def test_generated_cpu_traces_have_the_figures_of_the_study():
+    traces = [trace for seed in range(5) for trace in generate_cpu_traces(Random(seed))]
+
+    samples = [cores for trace in traces for cores in trace]
+    in_bursts = sum(cores for cores in samples if cores > 0.5)
+    assert len(samples) / len(traces) == pytest.approx(424, rel=0.03)
+    assert sum(samples) / len(samples) == pytest.approx(0.07, abs=0.01)
+    assert in_bursts / sum(samples) == pytest.approx(0.52, abs=0.12)
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        ("0.5,1", 'is not JSON like .*"cores"'),
+        ('[{"mib": [1]}]', 'run 1: "cores" must be'),
+        ('[{"cores": [1, 500]}]', "sample 2: 500 is not a number of cores"),
+    ],
+)
+def test_invalid_cpu_traces_are_rejected_with_the_cause(tmp_path, content, cause):
+    path = tmp_path / "traces.json"
+    path.write_text(content)
+
+    with pytest.raises(ValueError, match=cause):
+        read_traces(path, CPU_FIELD)
