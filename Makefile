@@ -242,7 +242,7 @@ prove: venv ## 100,000 schedules of the ledger against an adversary (SCHEDULES=n
 lifecycles: venv ## 20,000 orders of events in a Sandbox's life, against the real reconciler (SEQUENCES=n, SEED=1; minutes)
 	SANDBERTH_SEQUENCES=$(or $(SEQUENCES),20000) SANDBERTH_SEED=$(SEED) $(BIN)/pytest -q -n 2 tests/property/test_lifecycles.py
 
-mutants: venv ## apply ten deliberately wrong rules and show which check catches each
+mutants: venv ## apply deliberately wrong rules and show which check catches each
 	$(BIN)/python -m tests.prove.mutants
 
 check: venv ## lint, formatting, types, import contracts

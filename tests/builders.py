@@ -61,6 +61,7 @@ def a_report(
     used: Resources | None = None,
     sandboxes: Mapping[str, Resources] | None = None,
     sandbox_memory: Mapping[str, int] | None = None,
+    sandbox_cpu: Mapping[str, int] | None = None,
     complete: bool = True,
     interval_seconds: float = 20.0,
 ) -> Report:
@@ -75,6 +76,7 @@ def a_report(
         used=used,
         sandboxes=sandboxes or {},
         sandbox_memory=sandbox_memory,
+        sandbox_cpu=sandbox_cpu,
     )
 
 

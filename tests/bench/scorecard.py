@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from sandberth.cli.inspection.analysis.scorerecords import ask_local_process
+from sandberth.core.accounting.measuring import SETTLED_AFTER_SECONDS
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
@@ -50,8 +51,8 @@ from tests.bench import scorecard_cases as cases
 from tests.bench import scorecard_memory
 from tests.bench.scorecard_cases import CASES, NODES, Start, Workload
 from tests.bench.scorecard_table import CONTENDERS, Results, table, verdicts
+from tests.integration.support.usage_reporter import INTERVAL_SECONDS, usage_reported
 
-NAMESPACE = "placement"
 TIMEOUT_SECONDS = 180.0
 # The operator and the schedulers that it is compared with need time to see changed Nodes and node reports.
 SETTLE_SECONDS = 1.0
@@ -73,6 +74,11 @@ def manifest(contender: str, name: str, start: Start) -> dict[str, Any]:
     return resources.pod(name, spec)
 
 
+async def _delete_all(burst: Burst) -> None:
+    if await burst.delete_all(TIMEOUT_SECONDS):
+        raise BenchError(f"timed out after {TIMEOUT_SECONDS:.0f} s waiting until all Pods are gone")
+
+
 class Run:
     """Creates, measures and deletes the objects of one contender in one case."""
 
@@ -86,8 +92,10 @@ class Run:
 
     async def measure(self, workload: Workload) -> dict[str, Any]:
         """Return the figures of a workload, and leave the nodes empty."""
+        if workload.is_learned and self._contender == SANDBOX_TARGET:
+            await self._teach(workload.starts[0])
         await self._prepare_nodes(workload)
-        async with open_burst(self._client, NAMESPACE, self._resource, self._manifest, Readiness()) as burst:
+        async with open_burst(self._client, self._case, self._resource, self._manifest, Readiness()) as burst:
             pods = await self._start_all(burst, workload.starts)
             if self._case == "big":
                 figures = await self._wait_for_big(burst, workload.starts[0])
@@ -96,18 +104,27 @@ class Run:
                 figures = {**cases.placement_figures(workload, nodes), "starts": len(pods), "counts": Counter(nodes)}
                 if self._contender == SCORED_POD_TARGET:
                     figures["not_scored"] = await asyncio.to_thread(self._count_not_scored, pods)
-            if await burst.delete_all(TIMEOUT_SECONDS):
-                raise BenchError(f"timed out after {TIMEOUT_SECONDS:.0f} s waiting until all Pods are gone")
+            await _delete_all(burst)
         if workload.follows_outage:
             await asyncio.to_thread(restart_reporter, self._cluster, "requests")
         return figures
+
+    async def _teach(self, start: Start) -> None:
+        """Run a few Sandboxes until they have settled, and delete them."""
+        async with open_burst(self._client, self._case, self._resource, self._manifest, Readiness()) as burst:
+            await self._start_all(burst, [start] * len(NODES))
+            await asyncio.sleep(SETTLED_AFTER_SECONDS + 2 * INTERVAL_SECONDS)
+            await _delete_all(burst)
 
     async def _prepare_nodes(self, workload: Workload) -> None:
         """Set the images that the Nodes list, and wait for reports that show nothing of the previous run."""
         for node in NODES:
             images = [{"names": [image], "sizeBytes": cases.IMAGE_BYTES} for image in workload.listed.get(node, ())]
             await self._client.patch(f"{node_path(node)}/status", {"status": {"images": images}})
-        await asyncio.to_thread(refresh_reports, self._cluster)
+        if workload.is_learned:
+            await asyncio.sleep(INTERVAL_SECONDS)
+        else:
+            await asyncio.to_thread(refresh_reports, self._cluster)
         if workload.follows_outage:
             await self._silence_all_nodes_but_one()
         await asyncio.sleep(SETTLE_SECONDS)
@@ -132,7 +149,7 @@ class Run:
         """Create the objects one after another, so that their order is fixed, and return their running Pods."""
         records = [await self._create(burst, start) for start in starts]
         await burst.require(burst.is_settled, TIMEOUT_SECONDS, f"all {len(records)} Pods run")
-        by_name = {pod.name: pod for pod in map(decode_pod, await list_all(self._client, PODS.path(NAMESPACE)))}
+        by_name = {pod.name: pod for pod in map(decode_pod, await list_all(self._client, PODS.path(self._case)))}
         pods = [by_name[record.name] for record in records]
         for start, pod in zip(starts, pods, strict=True):
             if pod.requests.size != (expected := Resources(start.requested_millicores, start.memory_bytes)):
@@ -181,8 +198,13 @@ class Run:
 
 
 @contextmanager
-def hidden_load_reported(cluster: LocalCluster, millicores: Mapping[str, int]) -> Iterator[None]:
-    """Make the nodes report this CPU use during the `with` block. Without it, they report their Pods' requests."""
+def hidden_load_reported(cluster: LocalCluster, workload: Workload) -> Iterator[None]:
+    """Make the nodes report hidden load during the `with` block. Without it, they report their Pods' requests."""
+    millicores = workload.hidden_millicores
+    if workload.is_learned:
+        with usage_reported(cluster, workload.starts[0].requested_millicores, millicores):
+            yield
+        return
     if millicores:
         simulate_background(cluster, millicores)
         restart_reporter(cluster, "metrics")
@@ -197,7 +219,7 @@ async def measure_case(
 ) -> dict[str, Any]:
     figures = {}
     async with Client(cluster_access(cluster.kubeconfig)) as client:
-        await create_namespace(client, NAMESPACE)
+        await create_namespace(client, case)  # In a namespace of its own, a case learns nothing from the others.
         for contender, workload in workloads.items():
             with display.step(f"{case}, {CONTENDERS[contender]}"):
                 figures[contender] = await Run(cluster, client, case, contender).measure(workload)
@@ -214,7 +236,7 @@ def measure(selected: Sequence[str], seed: int, cleanup: ExitStack) -> Results:
     for case in selected:
         workloads = {contender: cases.workload_of(case, contender, seed) for contender in CONTENDERS}
         services.set_flags(cluster, {"best-of-k-alpha": str(workloads[SANDBOX_TARGET].alpha_percent)})
-        with hidden_load_reported(cluster, workloads[SANDBOX_TARGET].hidden_millicores):
+        with hidden_load_reported(cluster, workloads[SANDBOX_TARGET]):
             results[case] = run_cancellable(partial(measure_case, cluster, case, workloads, display))
     return results
 

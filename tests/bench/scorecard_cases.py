@@ -57,6 +57,7 @@ class Workload:
     # Maps each node's name to its background CPU usage, which no Pod has requested.
     hidden_millicores: Mapping[str, int] = field(default_factory=dict)
     alpha_percent: int = Parameters().alpha_percent
+    is_learned: bool = False  # Equal starts have run before, and nodes report what each uses.
     follows_outage: bool = False  # No node has reported for `OUTAGE_SECONDS`, and then only one has.
 
 
@@ -84,6 +85,10 @@ def hidden_load(prefix: str, rng: Random) -> Workload:
     most_cores = per_node * start.requested_millicores / 1000
     hidden = background_millicores(len(NODES), 0, most_cores, rng.getrandbits(32))
     return Workload([start] * (per_node * len(NODES)), _on_all_nodes(start.image), hidden)
+
+
+def hidden_load_learned(prefix: str, rng: Random) -> Workload:
+    return replace(hidden_load(prefix, rng), is_learned=True)
 
 
 def hidden_load_high_alpha(prefix: str, rng: Random) -> Workload:
@@ -135,6 +140,7 @@ CASES = {
     "new-images": new_images,
     "hidden-load": hidden_load,
     "hidden-load-high-alpha": hidden_load_high_alpha,
+    "hidden-load-learned": hidden_load_learned,
     "busy-node": busy_node,
     "after-outage": after_outage,
     "big": full_nodes,
@@ -149,7 +155,8 @@ def workload_of(case: str, contender: str, seed: int) -> Workload:
 
     The operator and the extender remember the images of all Pods, so no two runs may share an image name.
     """
-    rng = Random(f"{seed}/{case.removesuffix('-high-alpha')}")  # Both values of alpha meet the same load.
+    family = case.removesuffix("-high-alpha").removesuffix("-learned")  # Its cases meet the same load.
+    rng = Random(f"{seed}/{family}")
     return CASES[case](f"registry.example/{case}/{contender}", rng)
 
 

@@ -31,7 +31,8 @@ ROWS = (
     Row("listed-images", "cv_count", "listed images: CV of counts", 2),
     Row("new-images", "pulls", "new images: pulls (at least 25)", 0),
     Row("new-images", "cv_count", "new images: CV of counts", 2),
-    Row("hidden-load", "cv_real", "hidden load: CV of real load", 2),
+    Row("hidden-load", "cv_real", "hidden load, first burst: CV of real load", 2),
+    Row("hidden-load-learned", "cv_real", "hidden load, usage learned: CV of real load", 2),
     Row("hidden-load-high-alpha", "cv_real", f"hidden load, alpha {HIGH_ALPHA_PERCENT}: CV of real load", 2),
     Row("busy-node", "on_busy_node", "one busy node: starts on it", 0),
     Row("after-outage", "most_on_a_node", "a burst after an outage: most starts on one node (at least 10)", 0),
@@ -83,6 +84,8 @@ def verdicts(results: Results) -> Iterator[Verdict]:
             yield Verdict(f"new images, {title}: CV of counts", new[contender]["cv_count"], 0.2)
         if outage := results.get("after-outage"):
             yield Verdict(f"after an outage, {title}: most starts on one node", outage[contender]["most_on_a_node"], 25)
+    if learned := results.get("hidden-load-learned"):
+        yield Verdict("hidden load, usage learned: CV of real load", learned[SANDBOX_TARGET]["cv_real"], 0.07)
     if mixed := results.get("mixed-memory"):
         yield Verdict("mixed memory sizes: CV of the Sandboxes' memory", mixed[SANDBOX_TARGET]["cv_memory"], 0.16)
     if busy := results.get("busy-node"):

@@ -66,6 +66,9 @@ class Case:
         sandbox = some_requirements(rng.choice([250, 1_000]), GIB // 8, divides_cpu=True)
         requests = replace(sandbox.requests, memory_burst_bytes=self.memory_bytes - GIB // 8)
         self.sandbox = replace(sandbox, requests=requests, images=("app",), warm=rng.random() < 0.1)
+        self.background_cpu = rng.choice([0, 400]) * self.cpus
+        self.are_settled = rng.random() < 0.5
+        self.has_figures = rng.random() < 0.5
         self.capacity = 4_000 * self.cpus // sandbox.nominal.cpu_millicores  # In Sandboxes.
 
     def marks(self, kinds, *, shared_by_most):
@@ -101,12 +104,15 @@ class Case:
         listed = {f"{name}-{number}": size for number in range(self.running)}
         for key in listed:
             pod = a_pod(key, pod_uid=key, node_name=name, nominal=size, requests=self.sandbox.requests_at(400))
-            fleet.ledger.pod_observed(pod)
+            fleet.ledger.pod_observed(replace(pod, is_old=self.are_settled))
         if situation.report_age_seconds is None:
             return
         account = fleet.by_name(name).account
-        used = a_size(int(self.usage_ratio * account.held_cpu), account.held_memory)
+        figures = dict.fromkeys(listed, int(self.usage_ratio * size.cpu_millicores))
+        used = a_size(self.background_cpu + sum(figures.values()), account.held_memory)
         report = a_report(account.node_uid, allocated=account.held, used=used, sandboxes=listed)
+        if self.has_figures:
+            report = replace(report, sandbox_cpu=figures)
         if not situation.reports_usage:
             report = replace(report, used=None)
         fleet.accept_report(report, NOW_S - situation.report_age_seconds)

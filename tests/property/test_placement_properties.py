@@ -14,9 +14,9 @@ from sandberth.core.nodes.facts import Allocatable
 from sandberth.core.placement.eligibility import rejection
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.load import cpu_score
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import MAX_CARDS_PER_NODE, Sampler
-from sandberth.core.placement.score import cpu_score
 from sandberth.core.placement.spare import needed_nodes
 from sandberth.core.resources import Requests, Resources
 from tests.builders import NOW_S, a_fleet, a_node, a_report, an_allocatable, settings_of

@@ -199,6 +199,8 @@ def _print_record(record: "Decision | None", *, waits: bool, has_attempts: bool 
         typer.echo(printable(f"  passed over: {passed_over}"))
     if waits and Rejection.EXCLUDED in record.rejected:
         typer.echo("  only the operator knows which nodes rejected it; the list below does not exclude them")
+    if waits and any(why in record.rejected for why in (Rejection.CPU_CEILING, Rejection.MEMORY_CEILING)):
+        typer.echo("  only the operator remembers what earlier Sandboxes used; the list below knows the running ones")
     if waits and Rejection.KEPT in record.rejected:
         typer.echo("  only the operator knows which nodes are kept; the list below does not exclude them")
 
@@ -226,23 +228,7 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
         print_starts(now.starts, now.giving_way, "  ")
     shown = now.candidates if wide else now.candidates[:_SHOWN]
     if shown:
-        marked = {name: f"{name} (spare)" for name in now.spare}
-        labels = (marked.get(c.node.facts.name, c.node.facts.name) for c in shown)
-        rows = [
-            _row(label, c.score, format_cpu(c.accounted_cpu), c.in_progress, c.report_age_seconds)
-            for label, c in zip(labels, shown, strict=True)
-        ]
-        columns: tuple[Column, ...] = _CANDIDATES
-        if snapshot.parameters.memory_score:
-            columns += _TERMS
-            rows = [(*row, f"{c.cpu_term:.4f}", f"{c.memory_term:.4f}") for row, c in zip(rows, shown, strict=True)]
-        if any(c.usage_term for c in shown):
-            columns += (Column("USAGE-TERM", is_number=True),)
-            rows = [(*row, f"{c.usage_term:.4f}") for row, c in zip(rows, shown, strict=True)]
-        if any(c.penalty for c in shown):
-            columns += (Column("PENALTY", is_number=True),)
-            rows = [(*row, f"{c.penalty:.4f}") for row, c in zip(rows, shown, strict=True)]
-        print_table(columns, rows)
+        _print_candidates(shown, now.spare, with_terms=snapshot.parameters.memory_score)
     if len(now.candidates) > len(shown):
         typer.echo(f"  ... and {len(now.candidates) - len(shown)} more (--output wide)")
     if now.spare:
@@ -264,6 +250,26 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
         )
     if now.by_scheduler:
         typer.echo(f"\nkube-scheduler binds its Pod and makes the final decision: {', '.join(now.by_scheduler)}")
+
+
+def _print_candidates(shown: "tuple[ScoredNode, ...]", spare: frozenset[str], *, with_terms: bool) -> None:
+    marked = {name: f"{name} (spare)" for name in spare}
+    labels = (marked.get(c.node.facts.name, c.node.facts.name) for c in shown)
+    rows = [
+        _row(label, c.score, format_cpu(c.accounted_cpu), c.in_progress, c.report_age_seconds)
+        for label, c in zip(labels, shown, strict=True)
+    ]
+    columns: tuple[Column, ...] = _CANDIDATES
+    if with_terms:
+        columns += _TERMS
+        rows = [(*row, f"{c.cpu_term:.4f}", f"{c.memory_term:.4f}") for row, c in zip(rows, shown, strict=True)]
+    if any(c.usage_term for c in shown):
+        columns += (Column("USAGE-TERM", is_number=True),)
+        rows = [(*row, f"{c.usage_term:.4f}") for row, c in zip(rows, shown, strict=True)]
+    if any(c.penalty for c in shown):
+        columns += (Column("PENALTY", is_number=True),)
+        rows = [(*row, f"{c.penalty:.4f}") for row, c in zip(rows, shown, strict=True)]
+    print_table(columns, rows)
 
 
 def _print_guesses(candidates: "Iterable[ScoredNode]") -> None:

@@ -1,4 +1,4 @@
-"""Shows autoscalers the nodes that are closed to a waiting Pod by the memory ceiling or by `maxSandboxes`.
+"""Shows autoscalers the nodes that are closed to a waiting Pod by a ceiling or by `maxSandboxes`.
 
 They judge by requests, and would see room there. So one of our Pods on each such node gets a label, to which unbound
 Pods have an anti-affinity. Unlike a taint, that needs no permission to change Nodes, and keeps nobody else away.

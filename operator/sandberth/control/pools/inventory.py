@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import is_ready
 from sandberth.control.pools.notes import PoolNotes
+from sandberth.core.placement.ceilings import exceeded_ceiling
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
-from sandberth.core.placement.pressure import exceeds_ceiling
 from sandberth.kube.podbuilding.warmpod import slot_of
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
@@ -15,7 +15,7 @@ from sandberth.kube.resources.sandboxpool import SandboxPool
 
 _SURGE_DIVISOR = 10
 _MAX_STUCK_REPLACEMENTS = 2
-_UNCLAIMABLE_AFTER_SECONDS = 30.0  # A burst of new Sandboxes keeps a node at its memory ceiling only briefly.
+_UNCLAIMABLE_AFTER_SECONDS = 30.0  # A burst of new Sandboxes keeps a node at a ceiling only briefly.
 
 
 @dataclass(slots=True)
@@ -28,7 +28,7 @@ class Inventory:
     unbound: list[PodFacts] = field(default_factory=list)  # They still count as missing.
     # Ready warm Pods that are too old, or were built from an earlier template of the pool.
     outdated: list[PodFacts] = field(default_factory=list)
-    # Ready warm Pods whose node has long been at its memory ceiling. They count as missing, and stay until replaced.
+    # Ready warm Pods whose node has long been at a ceiling. They count as missing, and stay until replaced.
     unclaimable: list[PodFacts] = field(default_factory=list)
     # Warm Pods that have ended, did not become ready before their start deadline, or should try another node.
     failed: list[PodFacts] = field(default_factory=list)
@@ -180,13 +180,13 @@ def _take_stuck(inventory: Inventory, notes: PoolNotes) -> None:
 
 
 def _take_unclaimable(state: State, inventory: Inventory, notes: PoolNotes, requirements: Requirements) -> None:
-    """Move the ready Pods whose node has long been at its memory ceiling to `unclaimable`."""
+    """Move the ready Pods whose node has long been at a ceiling to `unclaimable`."""
     now_s = state.now_s()
     node_names = {pod.node_name for pod in inventory.ready}
     at_ceiling_since_s = {}
     for name in node_names:
         node = state.fleet.by_name(name)
-        if node is not None and exceeds_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False):
+        if node is not None and exceeded_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False):
             at_ceiling_since_s[name] = notes.at_ceiling_since_s.get(name, now_s)
     notes.at_ceiling_since_s = at_ceiling_since_s
     full = {name for name, since_s in at_ceiling_since_s.items() if now_s - since_s >= _UNCLAIMABLE_AFTER_SECONDS}

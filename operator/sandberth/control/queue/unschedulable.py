@@ -78,7 +78,7 @@ class NodeQueue(Generic[G]):
         self._held_back: set[G] = set()  # The groups that may have room once those ahead of them are placed.
         self._is_wake_scheduled = False
         self._next_wake_s = 0.0
-        # This timer runs while a Sandbox is blocked by the memory ceiling, or by room that is kept for another.
+        # This timer runs while a Sandbox is blocked by a ceiling, or by room that is kept for another.
         self._recheck: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
@@ -174,7 +174,7 @@ class NodeQueue(Generic[G]):
             self._recheck = asyncio.get_running_loop().call_later(_RECHECK_SECONDS, self._run_recheck)
 
     def recheck_soon(self) -> None:
-        """Retry soon, but only if `recheck_later` has noted that kept room or the memory ceiling blocks a Sandbox."""
+        """Retry soon, but only if `recheck_later` has noted that kept room or a ceiling blocks a Sandbox."""
         if self._recheck is not None:
             self.wake_soon()
 

@@ -136,7 +136,7 @@ class Triggers:
         if change.settings_changed:
             self._wake_waiting()
         elif change.has_new_report and self._is_active:
-            self._waits.for_node.recheck_soon()  # The node may have fallen below the memory ceiling.
+            self._waits.for_node.recheck_soon()  # The node may have fallen below a ceiling.
 
     def handle_flags_change(self) -> None:
         self._wake_waiting()

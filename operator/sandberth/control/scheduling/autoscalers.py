@@ -25,11 +25,10 @@ from sandberth.kube.resources.pods import PodFacts
 # up sizes as well as requests. The full-node term covers only those that are also in `FULL_BY_OWN_RULES`.
 _OWN_RULES = frozenset(
     {
+        *FULL_BY_OWN_RULES,
         Rejection.DISABLED,
         Rejection.EXCLUDED,
-        Rejection.MAX_SANDBOXES,
         Rejection.MEMORY,
-        Rejection.MEMORY_CEILING,
         Rejection.OVERCOMMIT,
         Rejection.STARTS_FAILING,
     }

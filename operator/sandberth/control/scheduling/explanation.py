@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.ceilings import CEILINGS
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.parameters import Parameters
@@ -120,8 +121,10 @@ def no_node_message(choice: NodeChoice, node_count: int, requirements: Requireme
         message += f"; the preferred node {requirements.preferred_node} does not exist"
     if Rejection.KEPT in choice.rejected:
         message += "; free room is kept for a Sandbox that is ahead of this one"
-    if Rejection.MEMORY_CEILING in choice.rejected:
-        message += "; the memory in use must fall below best-of-k-memory-ceiling, because Sandboxes may grow further"
+    for ceiling in CEILINGS:
+        if ceiling.rejection in choice.rejected:
+            name = ceiling.resource.name
+            message += f"; the {name} in use must fall below {ceiling.flag}, counting what young Sandboxes may yet use"
     missing = []
     for why, _ in counts:
         if why == Rejection.OPERATING_SYSTEM:

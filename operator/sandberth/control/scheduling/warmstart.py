@@ -6,12 +6,12 @@ from dataclasses import dataclass, replace
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
 from sandberth.core.placement.bestofk import choose
+from sandberth.core.placement.ceilings import exceeded_ceiling
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import admits_claim
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.lastresorts import last_resorts
-from sandberth.core.placement.pressure import exceeds_ceiling
 from sandberth.core.placement.request import Offer, Request
 from sandberth.core.placement.score import ScoredNode, best_first
 from sandberth.kube.defaults import IDLE_COMMANDS
@@ -175,10 +175,9 @@ def _no_ready_pod_detail(state: State, node_names: Iterable[str], requirements: 
     detail = "no Pod was ready"
     if requirements.preferred_node is not None:
         detail += " on spec.placement.preferredNode"
-    for name in node_names:
-        node = state.fleet.by_name(name)
-        if node is not None and exceeds_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False):
-            return f"{detail} below the memory ceiling"
+    for node in state.fleet.by_names(node_names):
+        if ceiling := exceeded_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False):
+            return f"{detail} below the {ceiling.resource.name} ceiling"
     return detail
 
 

@@ -201,7 +201,6 @@ class Measurement(NamedTuple):
     used: Resources = ZERO
     fresh_until_s: float = -inf  # After this time, nodes with a fresh measurement are preferred.
     counts_until_s: float = -inf  # After this time, estimates ignore the measurement.
-    active_cpu: int = 0  # What the node held then, without warm Pods.
 
 
 @dataclass(slots=True)

@@ -21,7 +21,6 @@ FADES_AFTER_SECONDS = 3600.0
 FORGOTTEN_AFTER_SECONDS = 6 * 3600.0
 _HALF_LIFE_SECONDS = 600.0
 _RECENT_HALF_LIFE_SECONDS = 30.0
-_CACHE_SECONDS = 60.0
 _MAX_CACHED_PROFILES = 4096
 
 
@@ -57,6 +56,8 @@ class _Average:
 
     def confidence(self, now_s: float) -> float:
         """Return 1 for fresh evidence, falling to 0 as it is forgotten."""
+        if not self.size:
+            return 0.0
         seconds_left = self.updated_s + FORGOTTEN_AFTER_SECONDS - now_s
         return max(0.0, min(1.0, seconds_left / (FORGOTTEN_AFTER_SECONDS - FADES_AFTER_SECONDS)))
 
@@ -71,7 +72,8 @@ class LearnedUsage:
         self._resource = resource
         self._namespaces: dict[str, dict[SizeClass, dict[Evidence, _Average]]] = {}
         self._cache: dict[Profile, Estimate] = {}
-        self._cached_at_s = -inf
+        self._now_s = -inf  # The time of the latest measurement.
+        self.version = 0  # It grows whenever an estimate may have changed.
         self._backgrounds: dict[str, float] = {}  # By the Node's UID.
         self._background_sum = 0.0
 
@@ -80,10 +82,11 @@ class LearnedUsage:
         """The share of a measured node that is used by anything but Sandboxes, on average."""
         return self._background_sum / max(1, len(self._backgrounds))
 
-    def set_background(self, node_uid: str, share: float) -> None:
+    def begin_measurement(self, node_uid: str, background_share: float, now_s: float) -> None:
+        self._invalidate(now_s)
         self.forget_node(node_uid)
-        self._backgrounds[node_uid] = share
-        self._background_sum += share
+        self._backgrounds[node_uid] = background_share
+        self._background_sum += background_share
 
     def forget_node(self, node_uid: str) -> None:
         self._background_sum -= self._backgrounds.pop(node_uid, 0.0)
@@ -95,18 +98,22 @@ class LearnedUsage:
         average = averages.setdefault(evidence, _Average())
         half_life_seconds = _RECENT_HALF_LIFE_SECONDS if evidence is Evidence.RECENT else _HALF_LIFE_SECONDS
         average.add(used, count * self._resource.amount(profile), now_s, half_life_seconds)
-        self._cache.clear()
+        self._invalidate(now_s)
 
-    def expected(self, profile: Profile, now_s: float) -> Estimate:
+    def expected(self, profile: Profile) -> Estimate:
         """Return what one such Sandbox is expected to use once it works."""
-        if abs(now_s - self._cached_at_s) > _CACHE_SECONDS or len(self._cache) > _MAX_CACHED_PROFILES:
-            self._cache.clear()
-            self._cached_at_s = now_s
         estimate = self._cache.get(profile)
         if estimate is None:
-            estimate = self._estimate(profile, now_s)
+            if len(self._cache) >= _MAX_CACHED_PROFILES:
+                self._cache.clear()
+            estimate = self._estimate(profile, self._now_s)
             self._cache[profile] = estimate
         return estimate
+
+    def _invalidate(self, now_s: float) -> None:
+        self._now_s = max(self._now_s, now_s)
+        self._cache.clear()
+        self.version += 1
 
     def _estimate(self, profile: Profile, now_s: float) -> Estimate:
         sizes = self._namespaces.get(profile.namespace, {})

@@ -1,7 +1,6 @@
 """Takes in the usage in a node's report: divides it among the Sandboxes, and learns from them."""
 
 from collections import defaultdict
-from dataclasses import dataclass
 from math import inf
 
 from sandberth.core.accounting.account import Account, Allocation, Measurement
@@ -16,31 +15,12 @@ _SATURATED_SHARE = 0.95  # On a node this full, Sandboxes get less than they wan
 _MAX_NORMAL_INFLATION = 1.1  # A kubelet samples a node and its Pods at different moments.
 
 
-_SMOOTHING_FACTOR = 0.05  # The weight of the newest report in the moving average of the CPU share.
-_MAX_PLAUSIBLE_OVERCOMMIT = 100  # Nothing is learned from a report that allocates over 100 times the node's CPU.
-
-
-@dataclass(slots=True)
-class _CpuShare:
-    """Averages use and size separately, so that a nearly empty node has little weight."""
-
-    used: float = 0.0
-    size: float = 0.0
-
-    def value(self, default: float = 1.0) -> float:
-        return self.used / self.size if self.size else default
-
-    def learn(self, share: float, size: float) -> None:
-        self.used += _SMOOTHING_FACTOR * (max(0.0, share) * size - self.used)
-        self.size += _SMOOTHING_FACTOR * (size - self.size)
-
-
 class Usage:
     """Holds what the measurements of all nodes have shown."""
 
     def __init__(self) -> None:
-        self.cpu = _CpuShare()
         self.learned = {resource: LearnedUsage(resource) for resource in RESOURCES}
+        self.has_measurements = False
         self.fresh_until_s = -inf  # After this time no node has a fresh measurement.
 
     def new_sums(self) -> dict[Resource, UsageSums]:
@@ -56,10 +36,9 @@ class Usage:
             return
         fresh_until_s = now_s + report.usage_expires_after_seconds
         counts_until_s = max(fresh_until_s, now_s + MEASUREMENT_TTL_SECONDS)
+        self.has_measurements = True
         self.fresh_until_s = max(self.fresh_until_s, fresh_until_s)
-        self._learn_cpu_share(account, report, report.used.cpu_millicores)
-        active_cpu = _held_cpu_at(report, account) - account.score.warm_cpu
-        account.measurement = Measurement(report.used, fresh_until_s, counts_until_s, active_cpu)
+        account.measurement = Measurement(report.used, fresh_until_s, counts_until_s)
 
         sandboxes = [each for each in account.allocations.values() if each.attempt_id is not None]
         running: dict[Profile, list[Allocation]] = defaultdict(list)
@@ -79,29 +58,6 @@ class Usage:
                 sums.add(each.profile, each.used.get(resource, 0), settled=each.settled, warm=each.warm)
             account.usage[resource] = sums
             _learn_from_node(account, running, report, resource, now_s)
-
-    def _learn_cpu_share(self, account: Account, report: Report, used_cpu: int) -> None:
-        """The share is capped, so that one wrong report cannot outweigh the others for hours."""
-        if report.allocated.cpu_millicores > _MAX_PLAUSIBLE_OVERCOMMIT * account.allocatable.cpu_millicores:
-            return
-        active_cpu = report.allocated.cpu_millicores - account.score.warm_cpu
-        if active_cpu > 0 and len(report.sandboxes) > account.warm:
-            self.cpu.learn(min(1.0, used_cpu / active_cpu), active_cpu)
-
-
-def _held_cpu_at(report: Report, account: Account) -> int:
-    """Return the CPU in millicores that the node held when it took `report`.
-
-    Sandboxes may start and end while a report is on its way, so only those that it lists count, plus all other Pods. If
-    the report's list is incomplete, the node's current load under ID reconciliation is used instead.
-    """
-    if not report.complete:
-        return account.reconciled.cpu_millicores
-    other_pods_cpu = account.held_cpu - sum(
-        each.nominal.cpu_millicores for each in account.allocations.values() if each.attempt_id
-    )
-    listed_cpu = sum(size.cpu_millicores for size in report.sandboxes.values())
-    return other_pods_cpu + listed_cpu
 
 
 def _is_listed(allocation: Allocation, report: Report) -> bool:
@@ -139,7 +95,11 @@ def _divide_by_size(
             sizes.pop(each.key, None)
     sum_of_sizes = sum(sizes.values())
     other_requests = max(0, allocated - sum_of_sizes)
-    to_divide = max(0, total - other_requests)
+    if resource.is_reserved:
+        to_divide = max(0, total - other_requests)
+    else:  # Other Pods often use far less CPU than they request, and warm ones use none.
+        active_others = max(0, other_requests - resource.amount(account.score.warm))
+        to_divide = total * sum_of_sizes // max(1, sum_of_sizes + active_others)
     parts = {attempt_id: to_divide * size // sum_of_sizes for attempt_id, size in sizes.items() if size}
     for each in sandboxes:
         if each.key in parts:
@@ -153,7 +113,7 @@ def _learn_from_node(
     learned = account.usage[resource].learned
     breakdown = account.usage[resource].breakdown
     capacity = max(1, resource.amount(account.allocatable))
-    learned.set_background(account.node_uid, min(1.0, breakdown.background / capacity))
+    learned.begin_measurement(account.node_uid, min(1.0, breakdown.background / capacity), now_s)
     may_be_too_low = (
         resource.figures(report) is None
         or breakdown.inflation > _MAX_NORMAL_INFLATION

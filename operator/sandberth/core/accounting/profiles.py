@@ -13,7 +13,7 @@ from sandberth.core.resources import Requests, Resources
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Resource:
-    """Holds everything in which the estimates of two resources differ."""
+    """Holds everything in which the estimates of CPU and memory differ."""
 
     name: str
     amount: Callable[["Resources | Allocatable | Profile"], int]
@@ -22,6 +22,13 @@ class Resource:
     is_reserved: bool  # Then a Pod that has yet to show its usage counts with at least its size.
 
 
+CPU = Resource(
+    name="CPU",
+    amount=attrgetter("cpu_millicores"),
+    limit=attrgetter("cpu_millicores"),
+    figures=attrgetter("sandbox_cpu"),
+    is_reserved=False,
+)
 MEMORY = Resource(
     name="memory",
     amount=attrgetter("memory_bytes"),
@@ -29,7 +36,7 @@ MEMORY = Resource(
     figures=attrgetter("sandbox_memory"),
     is_reserved=True,
 )
-RESOURCES = (MEMORY,)
+RESOURCES = (CPU, MEMORY)
 
 
 class SizeClass(NamedTuple):

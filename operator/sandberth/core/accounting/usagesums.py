@@ -1,13 +1,13 @@
 """Holds the running sums from which `usage.py` estimates a node's usage of one resource."""
 
-from bisect import insort
+from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import NamedTuple
 
-from sandberth.core.accounting.learning import LearnedUsage
+from sandberth.core.accounting.learning import Estimate, LearnedUsage
 from sandberth.core.accounting.profiles import RESOURCES, Profile, Resource
 
 
@@ -28,8 +28,11 @@ class UsageSums:
     # The figures of the young Sandboxes in ascending order, with 0 for those that have none yet.
     young: dict[Profile, list[int]] = field(default_factory=dict)
     settled: Counter[Profile] = field(default_factory=Counter)
+    _cached: Estimate | None = field(default=None, compare=False)
+    _cached_version: int = field(default=0, compare=False)
 
     def add(self, profile: Profile, used: int, *, settled: bool, warm: bool) -> None:
+        self._cached = None
         self.measured += used
         if settled:
             self.settled[profile] += 1
@@ -37,15 +40,47 @@ class UsageSums:
             insort(self.young.setdefault(profile, []), used)
 
     def remove(self, profile: Profile, used: int, *, settled: bool, warm: bool) -> None:
+        self._cached = None
         self.measured -= used
         if settled:
             self.settled[profile] -= 1
             if not self.settled[profile]:
                 del self.settled[profile]
         elif not warm:
-            self.young[profile].remove(used)
-            if not self.young[profile]:
+            figures = self.young[profile]
+            figures.remove(used)
+            if not figures:
                 del self.young[profile]
+
+    def estimate(self) -> Estimate:
+        """Return what is still in use of the measurement, plus the expected growth of the young Sandboxes."""
+        if self._cached is None or self._cached_version != self.learned.version:
+            self._cached = self._with_growth(self._still_in_use())
+            self._cached_version = self.learned.version
+        return self._cached
+
+    def _still_in_use(self) -> int:
+        breakdown = self.breakdown
+        used = breakdown.background + self.measured
+        if breakdown.inflation > 1:
+            # Any of the figures may be the inflated one, so an end frees only what the others cannot account for.
+            return min(breakdown.total, round(breakdown.inflation * used))
+        return used
+
+    def _with_growth(self, used: int) -> Estimate:
+        low = likely = high = used
+        for profile, figures in self.young.items():
+            expected = self.learned.expected(profile)
+            low += _growth(figures, expected.low)
+            likely += _growth(figures, expected.likely)
+            high += _growth(figures, expected.high)
+        return Estimate(low, likely, high)
+
+
+def _growth(figures: list[int], expected: int) -> int:
+    """Return what it takes to raise all of these sorted figures to `expected`."""
+    below = bisect_left(figures, expected)
+    return below * expected - sum(figures[:below])
 
 
 def unshared_sums() -> dict[Resource, UsageSums]:

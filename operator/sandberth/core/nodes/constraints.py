@@ -32,6 +32,7 @@ class Rejection(StrEnum):
     EXCLUDED = "RefusedEarlier"
     OVERCOMMIT = "OvercommitLimit"
     CPU = "InsufficientCpu"
+    CPU_CEILING = "CpuCeiling"
     MEMORY = "InsufficientMemory"
     MEMORY_CEILING = "MemoryCeiling"
     EPHEMERAL_STORAGE = "InsufficientEphemeralStorage"

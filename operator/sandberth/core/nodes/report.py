@@ -38,8 +38,9 @@ class Report:
     used: Resources | None = None
     # The size of each sandbox on the node, by attempt ID.
     sandboxes: Mapping[str, Resources] = field(default_factory=dict)
-    # The part of the used memory that each one has, if the reporter can tell. Some may have ended since.
+    # The part of the usage that each one has, if the reporter can tell. Some may have ended since.
     sandbox_memory: Mapping[str, int] | None = None
+    sandbox_cpu: Mapping[str, int] | None = None  # In millicores.
 
     @property
     def version(self) -> tuple[int, int]:

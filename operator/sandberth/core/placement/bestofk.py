@@ -4,9 +4,10 @@ The algorithm is E2B's (e2b-dev/infra, placement_best_of_K). Sandboxes, pools, t
 simulator all use `choose`, and differ only in their `Request`. The rules of each stage have a file of their own:
 
     filter    eligibility.py   Does the node match, and has it room?
+              ceilings.py      Is it overcommitted, and its usage too high?
     sample    lastresorts.py   Is it a last resort, for example because its CPU is busy?
               spare.py         Is it spare, and so should run empty?
-    score     score.py         How full would it be?
+    score     load.py          How full would it be?
               guesses.py       Does it get a penalty, for example because its report is old?
               spilling.py      If it seems too small, is a spare one larger?
               locality.py      Does a slightly fuller one have the image?
@@ -22,7 +23,7 @@ from sandberth.core.nodes.images import Presence
 from sandberth.core.placement.candidates import MAX_NODES_SEARCHED, Candidates
 from sandberth.core.placement.choice import MAX_RECORDED_CANDIDATES, ImageChoice, NodeChoice
 from sandberth.core.placement.fleet import Node
-from sandberth.core.placement.lastresorts import last_resort_messages, last_resorts
+from sandberth.core.placement.lastresorts import if_busy, last_resort_messages, last_resorts, may_become_busy
 from sandberth.core.placement.locality import prefer_image
 from sandberth.core.placement.request import Request
 from sandberth.core.placement.sampling import Sampler
@@ -107,12 +108,25 @@ def _sample(candidates: Candidates, request: Request) -> list[Node]:
             break
     if not nodes_by_rank:
         return []
-    best_nodes = nodes_by_rank[min(nodes_by_rank)]
+    best_nodes = _best_nodes(nodes_by_rank, request)
     k = request.parameters.sample_size
     if k is None or len(best_nodes) <= k:
         return best_nodes
     # A search through all nodes uses up a whole deck, so the next one would begin with the same nodes again.
     return request.rng.sample(best_nodes, k)
+
+
+def _best_nodes(nodes_by_rank: dict[_Rank, list[Node]], request: Request) -> list[Node]:
+    """If most nodes are busy, the few others take a burst only until they may become busy too."""
+    best_rank = min(nodes_by_rank)
+    best = nodes_by_rank[best_rank]
+    if len(nodes_by_rank) == 1:
+        return best
+    busy_rank = best_rank._replace(last_resorts=if_busy(best_rank.last_resorts))
+    busy = nodes_by_rank.get(busy_rank, [])
+    if len(busy) > len(best) and all(may_become_busy(node, request) for node in best):
+        return best + busy
+    return best
 
 
 def _search(group: Iterable[Node], candidates: Candidates, request: Request) -> Iterator[tuple[Node, _Rank]]:

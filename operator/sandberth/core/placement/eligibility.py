@@ -5,13 +5,13 @@ from dataclasses import replace
 from math import inf
 
 from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.ceilings import AT_A_CEILING, exceeded_ceiling, overcommits_memory
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
-from sandberth.core.placement.pressure import exceeds_ceiling, overcommits_memory
 
 # The rejections that come from limits of Sandberth's own, which kube-scheduler and autoscalers cannot see.
-FULL_BY_OWN_RULES = (Rejection.MEMORY_CEILING, Rejection.MAX_SANDBOXES)
+FULL_BY_OWN_RULES = AT_A_CEILING | {Rejection.MAX_SANDBOXES}
 
 
 def rejection(
@@ -36,21 +36,20 @@ def rejection(
 def _lack_of_room(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> Rejection | None:
     why_full = _why_full(node, requirements, parameters)
     if why_full is None:
-        if exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=True):
-            return Rejection.MEMORY_CEILING
-        return None
-    # A node that only warm Pods fill is not really full, because the Sandbox could take the place of one. If the
+        ceiling = exceeded_ceiling(node, requirements, parameters, now_s, adds_pod=True)
+        return None if ceiling is None else ceiling.rejection
+    if not node.account.warm:
+        return why_full
+    # A node that only warm Pods fill is not really full, because the Sandbox could take the place of one. If a
     # ceiling forbids even that, it is the real reason.
-    ceiling_forbids_claim = exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False)
-    if ceiling_forbids_claim and _fits_without_warm_pods(node, requirements, parameters):
-        return Rejection.MEMORY_CEILING
+    ceiling = exceeded_ceiling(node, requirements, parameters, now_s, adds_pod=False)
+    if ceiling is not None and _fits_without_warm_pods(node, requirements, parameters):
+        return ceiling.rejection
     return why_full
 
 
 def _fits_without_warm_pods(node: Node, requirements: Requirements, parameters: Parameters) -> bool:
     """Return whether a full node would have room if its warm Pods were gone."""
-    if not node.account.warm:
-        return False
     staying = (each for each in node.account.allocations.values() if not each.warm)
     return _why_full(node.with_only(staying), requirements, parameters) is None
 
@@ -73,11 +72,13 @@ def own_rules_may_apply(nodes: Collection[Node], requirements: Requirements, par
     """Return whether a node could reject a Sandbox for a reason in `FULL_BY_OWN_RULES`."""
     if any(node.settings.max_sandboxes is not None for node in nodes):
         return True
-    if not parameters.has_memory_ceiling:
+    if parameters.cpu_ceiling_percent:
+        return True
+    if not parameters.memory_ceiling_percent:
         return False
     if requirements.requests.memory_burst_bytes > 0:
         return True
-    return any(overcommits_memory(node, requirements) for node in nodes)
+    return any(overcommits_memory(node.account, requirements, adds_pod=True) for node in nodes)
 
 
 def admits(node: Node, requirements: Requirements) -> bool:
@@ -90,8 +91,8 @@ def can_ever_fit(node: Node, requirements: Requirements, excluded: frozenset[str
     if not admits(node, requirements):
         return False
     staying = (each for each in node.account.allocations.values() if each.attempt_id is None)
-    # The ceiling judges today's memory use, which would fall once those Pods had ended.
-    without_ceiling = replace(parameters, memory_ceiling_percent=0)
+    # A ceiling judges today's usage, which would fall once those Pods had ended.
+    without_ceiling = replace(parameters, memory_ceiling_percent=0, cpu_ceiling_percent=0)
     return rejection(node.with_only(staying), requirements, excluded, without_ceiling, now_s=inf) is None
 
 
@@ -108,4 +109,4 @@ def admits_claim(node: Node, requirements: Requirements, parameters: Parameters,
     overcommit_percent = node.overcommit_percent(parameters.overcommit_percent)
     if cpu_after_claim * 100 > overcommit_percent * account.allocatable.cpu_millicores:
         return False
-    return not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False)
+    return exceeded_ceiling(node, requirements, parameters, now_s, adds_pod=False) is None

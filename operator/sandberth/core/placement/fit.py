@@ -2,7 +2,7 @@
 
 Two sums must fit. Sandberth adds up nominal sizes, and overcommits CPU but never reserved memory. The kubelet adds up
 the effective requests of all Pods. Neither sum depends on the accounting mode, so no mode can overfill a node.
-`pressure` guards the memory that Sandboxes use beyond their reservations.
+`ceilings` guards what Sandboxes use beyond their reservations.
 """
 
 from dataclasses import dataclass, field

@@ -6,20 +6,30 @@ measured or declared belongs here, and anything that may well be wrong goes into
 
 from collections.abc import Callable
 
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.accounting.profiles import CPU, MEMORY
+from sandberth.core.accounting.usage import expected_usage, measured_cpu
 from sandberth.core.nodes.disks import MAX_OVERESTIMATE, usable_disk_bytes
 from sandberth.core.placement.fleet import Node
-from sandberth.core.placement.pressure import is_busy, lacks_unused_memory
 from sandberth.core.placement.request import Request
+
+BUSY_CPU_PERCENT = 90
 
 
 def _full_memory(node: Node, request: Request) -> str | None:
-    if not lacks_unused_memory(node, request.requirements, request.parameters, request.now_s):
+    if request.parameters.mode is AccountingMode.METRICS:
+        return None
+    own = node.account.usage[MEMORY].learned.expected(request.requirements.profile)
+    used = expected_usage(node.account, MEMORY, request.now_s).low + own.low
+    if used <= node.facts.allocatable.memory_bytes:
         return None
     return "its reported memory use leaves no room, and no node with more unused memory was eligible"
 
 
 def _small_disk(node: Node, request: Request) -> str | None:
     """Only a single image counts, because a sum would be too high by the layers that they share."""
+    if not request.requirements.images:
+        return None
     image_bytes = request.fleet.images.disks.largest_bytes(request.requirements.images)
     if image_bytes <= MAX_OVERESTIMATE * usable_disk_bytes(node.facts):
         return None
@@ -34,9 +44,27 @@ def _soft_taint(node: Node, request: Request) -> str | None:
 
 
 def _busy_cpu(node: Node, request: Request) -> str | None:
-    if not is_busy(node, request.fleet.ledger.usage, request.parameters, request.now_s):
+    """Unknown Sandboxes count as idle here, or a first burst of idle ones would spill past a target load."""
+    if request.parameters.mode is AccountingMode.METRICS:
         return None
-    return "nearly all of its CPU is in use, and no node with more idle CPU was eligible"
+    if request.parameters.projected_usage:
+        used = expected_usage(node.account, CPU, request.now_s).low
+        own = node.account.usage[CPU].learned.expected(request.requirements.profile).low
+    else:
+        used = measured_cpu(node.account, request.now_s)
+        own = 0
+    if not _is_busy_at(node, used) and used + own <= node.facts.allocatable.cpu_millicores:
+        return None
+    return "nearly all of its CPU would be in use, and no node with more idle CPU was eligible"
+
+
+def may_become_busy(node: Node, request: Request) -> bool:
+    """Return whether a node will be busy if its unknown Sandboxes use their whole CPU."""
+    return _is_busy_at(node, expected_usage(node.account, CPU, request.now_s).likely)
+
+
+def _is_busy_at(node: Node, used_cpu: int) -> bool:
+    return used_cpu * 100 >= BUSY_CPU_PERCENT * node.facts.allocatable.cpu_millicores
 
 
 # The worst comes first. If a rule applies, it returns a message for the Sandbox's status.
@@ -46,6 +74,11 @@ LAST_RESORTS: tuple[Callable[[Node, Request], str | None], ...] = (_full_memory,
 def last_resorts(node: Node, request: Request) -> tuple[bool, ...]:
     """Return which rules apply to a node. Of two results, the lower one is the better node's."""
     return tuple([rule(node, request) is not None for rule in LAST_RESORTS])
+
+
+def if_busy(applying: tuple[bool, ...]) -> tuple[bool, ...]:
+    """Return what a result of `last_resorts` would be if the node were busy too."""
+    return tuple(applies or rule is _busy_cpu for applies, rule in zip(applying, LAST_RESORTS, strict=True))
 
 
 def last_resort_messages(node: Node, request: Request) -> tuple[str, ...]:

@@ -21,7 +21,4 @@ class Parameters:
     memory_score: bool = False
     target_load_percent: int = 0  # With 0, no node is spare.
     memory_ceiling_percent: int = 80  # With 0, there is no ceiling.
-
-    @property
-    def has_memory_ceiling(self) -> bool:
-        return self.memory_ceiling_percent > 0
+    cpu_ceiling_percent: int = 0

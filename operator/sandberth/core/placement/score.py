@@ -1,9 +1,4 @@
-"""Scores a node by how full it would be with the new Sandbox. The lowest score wins.
-
-    score = sqrt(cpu_term ** 2 + memory_term ** 2) + penalty
-
-The memory term is 0 unless the memory score is on. The scarcer resource weighs more, but unlike with a maximum the
-other still counts.
+"""Scores a node by its load (`load.py`) plus a penalty. The lowest score wins.
 
 A node with a penalty counts as if it held some more Sandboxes. Their number is in proportion to the share of the
 compared nodes against which less is guessed. So a single suspect node is spared, a guess about nearly all nodes does
@@ -12,16 +7,13 @@ nearly nothing, and no number of guesses adds up to more than the maximum.
 
 from bisect import bisect_left
 from collections.abc import Iterable
-from math import hypot, inf
+from math import hypot
 from operator import attrgetter
 from typing import NamedTuple
 
-from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import expected_cpu
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.guesses import guesses_about
-from sandberth.core.placement.parameters import Parameters
-from sandberth.core.placement.pressure import memory_with
+from sandberth.core.placement.load import memory_term, terms_of
 from sandberth.core.placement.request import Request
 
 # With K=3, a single suspect node gets two thirds of this, which spares it in a burst of ten Sandboxes for each node.
@@ -37,48 +29,24 @@ class ScoredNode(NamedTuple):
     report_age_seconds: float | None
     cpu_term: float
     memory_term: float
+    usage_term: float
     severity: int  # The total of the guesses against the node.
     guesses: tuple[str, ...]
     penalty: float = 0.0  # The score includes it.
 
     @property
     def load(self) -> float:
-        return hypot(self.cpu_term, self.memory_term)
-
-
-def cpu_score(
-    asked_cpu: int,
-    accounted_cpu: float,
-    used_cpu: float,
-    allocatable_cpu: float,
-    *,
-    alpha_percent: int,
-    overcommit_percent: int,
-) -> float:
-    """Return (asked + accounted + alpha x used) / (overcommit ratio x allocatable). An emptier node scores lower.
-
-    All amounts are in millicores. A node without CPU is never drawn, and would raise ZeroDivisionError.
-    """
-    load = 100 * (asked_cpu + accounted_cpu) + alpha_percent * used_cpu
-    return load / (overcommit_percent * allocatable_cpu)
+        return hypot(self.cpu_term, self.memory_term) + self.usage_term
 
 
 def _without_penalty(node: Node, request: Request) -> ScoredNode:
     account = node.account
-    requirements = request.requirements
-    parameters = request.parameters
-    now_s = request.now_s
     # Warm Pods count as load only when another warm Pod is placed, so that a pool spreads out.
-    accounted = account.scored_cpu(parameters.mode, now_s, with_warm=requirements.warm)
-    used = expected_cpu(account, now_s, _cpu_share(request))
-    cpu_term = _cpu_term(node, requirements.scored_cpu + accounted, used, parameters)
-    memory_term = _memory_term(node, request)
-    total = hypot(cpu_term, memory_term)
-    age_seconds = account.report_age_seconds(now_s)
+    accounted = account.scored_cpu(request.parameters.mode, request.now_s, with_warm=request.requirements.warm)
+    terms = terms_of(node, request, accounted, memory_term(node, request))
+    age_seconds = account.report_age_seconds(request.now_s)
     severity, guesses = guesses_about(node, request)
-    return ScoredNode(
-        node, total, accounted, account.in_progress, age_seconds, cpu_term, memory_term, severity, guesses
-    )
+    return ScoredNode(node, terms.load, accounted, account.in_progress, age_seconds, *terms, severity, guesses)
 
 
 def best_first(nodes: Iterable[Node], request: Request) -> list[ScoredNode]:
@@ -108,52 +76,15 @@ def load_with(scored: ScoredNode, request: Request, *, sandboxes: float, max_sha
     requirements = request.requirements
 
     cpu_capacity = allocatable.cpu_millicores * node.overcommit_percent(request.parameters.overcommit_percent) / 100
-    added_cpu = _clamp(sandboxes * requirements.scored_cpu, max_share * cpu_capacity)
-    added_usage = added_cpu * _cpu_share(request)
-    cpu_term = scored.cpu_term + _cpu_term(node, added_cpu, added_usage, request.parameters)
+    extra_sandboxes = _clamp(sandboxes, max_share * cpu_capacity / requirements.scored_cpu)
 
-    memory_term = scored.memory_term
-    if memory_term:
-        added_memory = sandboxes * requirements.nominal.memory_bytes
-        memory_term += _clamp(added_memory / max(1, allocatable.memory_bytes), max_share)
+    memory = scored.memory_term
+    if memory:
+        extra_bytes = sandboxes * requirements.nominal.memory_bytes
+        memory += _clamp(extra_bytes / max(1, allocatable.memory_bytes), max_share)
 
-    return hypot(max(0.0, cpu_term), max(0.0, memory_term))
+    return terms_of(node, request, scored.accounted_cpu, max(0.0, memory), extra_sandboxes).load
 
 
 def _clamp(value: float, limit: float) -> float:
     return max(-limit, min(value, limit))
-
-
-def _memory_term(node: Node, request: Request) -> float:
-    if not request.parameters.memory_score or request.parameters.mode is AccountingMode.METRICS:
-        return 0.0
-    account = node.account
-    requirements = request.requirements
-    reserved = account.held_memory + requirements.nominal.memory_bytes
-    if not requirements.warm:
-        reserved -= account.score.warm_memory
-    used = memory_with(node, requirements, request.now_s)
-    return max(reserved, used) / max(1, account.allocatable.memory_bytes)
-
-
-def _cpu_term(node: Node, accounted: float, used: float, parameters: Parameters) -> float:
-    """`accounted` includes the CPU that is asked for."""
-    return cpu_score(
-        asked_cpu=0,
-        accounted_cpu=accounted,
-        used_cpu=used,
-        allocatable_cpu=node.facts.allocatable.cpu_millicores,
-        alpha_percent=parameters.alpha_percent,
-        overcommit_percent=node.overcommit_percent(parameters.overcommit_percent),
-    )
-
-
-def _cpu_share(request: Request) -> float:
-    """Return the share of their CPU that Sandboxes are projected to use."""
-    if not request.parameters.projected_usage:
-        return 0.0
-    # Until a share is learned, assume full use, unless no node reports usage. It must be the same for all nodes, or a
-    # silent one would seem to fill more slowly.
-    usage = request.fleet.ledger.usage
-    assumed_share = 1.0 if usage.fresh_until_s > -inf else 0.0
-    return usage.cpu.value(default=assumed_share)

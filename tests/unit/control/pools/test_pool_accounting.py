@@ -8,7 +8,8 @@ import pytest
 from sandberth.control.nodes.metrics import exposition
 from sandberth.control.scheduling.quota import quota_victims
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import expected_cpu
+from sandberth.core.accounting.profiles import CPU
+from sandberth.core.accounting.usage import expected_usage
 from sandberth.core.nodes.constraints import Constraints
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.preemption import Demand, Plan
@@ -141,7 +142,7 @@ def test_warm_pod_adds_to_the_estimated_cpu_usage_of_its_node_only_once_a_sandbo
 
     for warm, used in ((True, 0), (False, 1_000)):
         fleet.ledger.set_warm("a.0", warm=warm)
-        assert expected_cpu(fleet.by_name("a").account, NOW_S, 1.0) == used
+        assert expected_usage(fleet.by_name("a").account, CPU, NOW_S).likely == used
 
 
 def test_warm_pods_that_never_start_do_not_use_up_the_cap_on_starting_sandboxes():

@@ -172,12 +172,12 @@ def test_what_is_learned_is_bounded_and_the_sizes_of_one_namespace_push_out_no_o
     many_sizes = [Profile("other", 2**cpu, 2**memory, 2**60) for cpu in range(40) for memory in range(40)]
     for profile in (team, *many_sizes):
         learned.learn(profile, Evidence.SETTLED, used=2 * GIB, count=1, now_s=0)
-    assert learned.expected(team, 0).high == 2 * GIB
-    assert learned.expected(many_sizes[0], 0).high == 1
+    assert learned.expected(team).high == 2 * GIB
+    assert learned.expected(many_sizes[0]).high == 1
 
     for number in range(MAX_NAMESPACES):
         learned.learn(team._replace(namespace=str(number)), Evidence.SETTLED, used=0, count=1, now_s=0)
-    assert learned.expected(team, 0).high == GIB
+    assert learned.expected(team).high == GIB
 
 
 @with_and_without_figures

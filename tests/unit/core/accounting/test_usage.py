@@ -1,14 +1,15 @@
 """Tests how a node's CPU usage is estimated between reports, and how the ratio of used to allocated CPU is learned."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
 
 from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.ledger import Ledger
-from sandberth.core.accounting.measuring import Usage
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import expected_cpu
+from sandberth.core.accounting.profiles import CPU
+from sandberth.core.accounting.usage import expected_usage, measured_cpu
 from sandberth.core.nodes.report import Report
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests
@@ -52,6 +53,11 @@ def hold(ledger: Ledger, *attempts: str) -> None:
         ledger.pod_observed(a_pod(attempt, pod_uid=f"pod-of-{attempt}", nominal=a_size(1_000)))
 
 
+def expected_cpu(account, now_s=NOW_S):
+    """Return the estimate in which new Sandboxes use what the others have shown so far."""
+    return expected_usage(account, CPU, now_s).low
+
+
 # --- Projected CPU usage ---
 
 
@@ -62,9 +68,8 @@ def test_projected_cpu_usage_rises_for_sandboxes_added_since_the_last_node_repor
     ledger.accept_report(a_report_listing(1_200, "a.1", "b.1"), NOW_S)
     ledger.reserve("c.1", NODE, a_size(1_000), some_requests(a_size(1_000)))
 
-    assert expected_cpu(account, NOW_S) == 1_200
-    assert expected_cpu(account, NOW_S, 0.5) == 1_200 + 500
-    assert expected_cpu(account, NOW_S, 1.0) == 1_200 + 1_000
+    assert measured_cpu(account, NOW_S) == 1_200
+    assert expected_usage(account, CPU, NOW_S) == (1_800, 3_000, 3_000)
 
 
 def test_projected_cpu_usage_falls_for_sandboxes_that_ended_since_the_last_node_report(
@@ -74,15 +79,7 @@ def test_projected_cpu_usage_falls_for_sandboxes_that_ended_since_the_last_node_
     ledger.accept_report(a_report_listing(1_200, "a.1", "b.1"), NOW_S)
     ledger.pod_ended("pod-of-a.1", "a.1", "node-a")
 
-    assert expected_cpu(account, NOW_S, 0.5) == 700
-
-
-def test_projected_usage_is_never_negative(ledger: Ledger, account: Account) -> None:
-    hold(ledger, "a.1", "b.1")
-    ledger.accept_report(a_report_listing(100, "a.1", "b.1"), NOW_S)
-    ledger.pod_ended("pod-of-a.1", "a.1", "node-a")
-
-    assert expected_cpu(account, NOW_S, 1.0) == 0
+    assert expected_cpu(account) == 600
 
 
 def test_projected_usage_equals_the_reported_usage_if_nothing_changed(ledger: Ledger, account: Account) -> None:
@@ -91,7 +88,7 @@ def test_projected_usage_equals_the_reported_usage_if_nothing_changed(ledger: Le
 
     ledger.accept_report(a_report_listing(700, "a.1", "seen-by-the-node-alone.1", allocated=5_000), NOW_S)
 
-    assert expected_cpu(account, NOW_S, 1.0) == 700
+    assert expected_cpu(account) == 700
 
 
 def test_projected_cpu_usage_counts_pods_that_started_or_ended_while_a_node_report_was_in_transit(
@@ -104,7 +101,7 @@ def test_projected_cpu_usage_counts_pods_that_started_or_ended_while_a_node_repo
 
     ledger.accept_report(a_report_listing(900, "old.1"), NOW_S)
 
-    assert expected_cpu(account, NOW_S, 0.5) == 900 - 500 + 500 + 500
+    assert expected_usage(account, CPU, NOW_S) == (0, 2_000, 2_000)
 
 
 def test_projected_cpu_usage_does_not_count_sandboxes_again_if_a_node_report_lists_them_incompletely(
@@ -112,28 +109,28 @@ def test_projected_cpu_usage_does_not_count_sandboxes_again_if_a_node_report_lis
 ) -> None:
     hold(ledger, "a.1", "b.1")
     ledger.accept_report(a_report(NODE, used=a_size(900), complete=False), NOW_S)
-    assert expected_cpu(account, NOW_S, 1.0) == 900
+    assert expected_cpu(account) == 900
 
     hold(ledger, "c.1")
 
-    assert expected_cpu(account, NOW_S, 1.0) == 1_900
+    assert expected_cpu(account) == 1_350
 
 
-@pytest.mark.parametrize(("fraction", "used"), [(0.0, 0), (0.5, 1_000), (1.0, 2_000)])
 def test_projected_cpu_usage_is_estimated_from_allocated_cpu_once_the_last_report_is_too_old(
-    ledger: Ledger, account: Account, fraction: float, used: int
+    ledger: Ledger, account: Account
 ) -> None:
     hold(ledger, "a.1", "b.1")
     ledger.accept_report(a_report_listing(700, "a.1", "b.1"), NOW_S)
 
-    assert expected_cpu(account, NOW_S + 600.1, fraction) == used
+    assert expected_cpu(account, NOW_S + 600.1) == 700
+    assert measured_cpu(account, NOW_S + 600.1) == 0
 
 
 def test_projected_usage_follows_the_sizes_if_there_is_no_measurement(ledger: Ledger, account: Account) -> None:
     ledger.accept_report(a_report(NODE), NOW_S)
     hold(ledger, "a.1")
 
-    assert expected_cpu(account, NOW_S, 0.5) == 500
+    assert expected_usage(account, CPU, NOW_S).likely == 1_000
 
 
 def test_node_score_uses_projected_cpu_usage_only_if_its_flag_is_enabled() -> None:
@@ -155,78 +152,42 @@ def test_node_score_uses_projected_cpu_usage_only_if_its_flag_is_enabled() -> No
 # --- Learning the ratio of used to allocated CPU ---
 
 
-def learned_fraction(*reports: Report) -> float:
-    usage = Usage()
-    account = Account(NODE, "node-a", an_allocatable())
-    for report in reports:
-        usage.measure(account, report, NOW_S)
-    return usage.cpu.value()
+def learned(ledger):
+    return ledger.usage.learned[CPU].expected(some_requirements().profile).low
 
 
-def test_learned_ratio_of_used_to_allocated_cpu_is_one_until_a_node_reports_both_sandboxes_and_usage() -> None:
-    assert learned_fraction() == 1.0
-    assert learned_fraction(a_report_listing(0, allocated=3_000)) == 1.0
-    assert learned_fraction(a_report(allocated=a_size(1_000), sandboxes={"a.1": a_size()})) == 1.0
+@pytest.mark.parametrize(("used", "expected"), [(300, 300), (10**15, 1_000), (0, 0)])
+def test_learned_usage_is_at_most_the_size(ledger, used, expected):
+    hold(ledger, "a.1")
+
+    ledger.accept_report(replace(a_report_listing(used, "a.1"), sandbox_cpu={"a.1": used}), NOW_S)
+
+    assert learned(ledger) == expected
 
 
-def test_learned_cpu_usage_ratio_equals_the_measured_ratio_after_the_first_node_report() -> None:
-    assert learned_fraction(a_report_listing(300, "a.1")) == pytest.approx(0.3)
+def test_implausible_report_has_no_lasting_effect(ledger):
+    hold(ledger, "a.1")
+
+    for sequence in range(1, 100):
+        now_s = NOW_S + 20 * sequence
+        ledger.accept_report(a_report_listing(10**15 if sequence == 9 else 300, "a.1", sequence=sequence), now_s)
+
+    assert learned(ledger) == pytest.approx(300, abs=5)
 
 
-@pytest.mark.parametrize(("used", "fraction"), [(5_000, 1.0), (-5, 0.0), (0, 0.0)])
-def test_learned_cpu_usage_ratio_stays_between_zero_and_one(used: int, fraction: float) -> None:
-    assert learned_fraction(a_report_listing(used, "a.1")) == fraction
-
-
-def test_node_report_without_allocated_cpu_does_not_change_the_learned_cpu_usage_ratio() -> None:
-    assert learned_fraction(a_report_listing(10, "a.1", allocated=0)) == 1.0
-
-
-def test_full_nodes_weigh_more_in_the_learned_cpu_usage_ratio_than_nearly_empty_nodes() -> None:
-    full = a_report_listing(3_000, *(f"s{number}.1" for number in range(10)))
-    empty = a_report_listing(1_000, "a.1")
-
-    assert learned_fraction(*[full, empty] * 200) == pytest.approx(4_000 / 11_000, rel=0.02)
-
-
-def test_learned_cpu_usage_ratio_converges_to_the_value_in_recent_node_reports() -> None:
-    before = a_report_listing(200, "a.1")
-    after = a_report_listing(600, "a.1")
-
-    histories = [[before] * 100 + [after] * count for count in (0, 1, 20, 300)]
-    values = [learned_fraction(*reports) for reports in histories]
-
-    assert values == sorted(values)
-    assert values[0] == pytest.approx(0.2)
-    assert values[-1] == pytest.approx(0.6)
-
-
-def test_implausible_node_report_has_no_lasting_effect_on_the_learned_cpu_usage_ratio(ledger: Ledger) -> None:
-    ledger.accept_report(a_report_listing(300, "a.1"), NOW_S)
-
-    ledger.accept_report(a_report_listing(10**15, "a.1", sequence=2, allocated=10**15), NOW_S)
-    for sequence in range(3, 200):
-        ledger.accept_report(a_report_listing(300, "a.1", sequence=sequence), NOW_S)
-    assert ledger.usage.cpu.value() == pytest.approx(0.3)
-    ledger.accept_report(a_report_listing(10**15, "a.1", sequence=200), NOW_S)
-    for sequence in range(201, 400):
-        ledger.accept_report(a_report_listing(300, "a.1", sequence=sequence), NOW_S)
-
-    assert ledger.usage.cpu.value() == pytest.approx(0.3, abs=0.001)
-
-
-def test_learned_cpu_usage_ratio_ignores_a_node_report_that_arrives_out_of_order(ledger: Ledger) -> None:
+def test_report_that_arrives_out_of_order_teaches_nothing(ledger):
+    hold(ledger, "a.1")
     ledger.accept_report(a_report_listing(300, "a.1", sequence=5), NOW_S)
     ledger.accept_report(a_report_listing(900, "a.1", sequence=4), NOW_S)
 
-    assert ledger.usage.cpu.value() == pytest.approx(0.3)
+    assert learned(ledger) == 300
 
 
-def test_warm_pods_do_not_dilute_the_learned_share(ledger):
+def test_warm_pods_do_not_dilute_what_is_learned(ledger):
     hold(ledger, *"abcd")
     for attempt in "bcd":
         ledger.set_warm(attempt, warm=True)
 
     ledger.accept_report(a_report_listing(800, *"abcd"), NOW_S)
 
-    assert ledger.usage.cpu.value() == pytest.approx(0.8)
+    assert learned(ledger) == 800

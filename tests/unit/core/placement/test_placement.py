@@ -12,9 +12,9 @@ from sandberth.core.nodes.facts import NodeFacts, Taint
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.load import cpu_score
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import Sampler
-from sandberth.core.placement.score import cpu_score
 from sandberth.core.resources import Requests
 from tests.builders import (
     GIB,

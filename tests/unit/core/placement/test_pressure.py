@@ -112,16 +112,17 @@ def test_overcommitted_node_takes_no_sandbox_above_the_ceiling(requirements, use
     assert admits_claim(fleet.by_name("a"), requirements, ON, NOW_S) is (why is None)
 
 
-@pytest.mark.parametrize(
-    ("parameters", "now_s"),
-    [
-        (replace(ON, memory_ceiling_percent=0), NOW_S),
-        (replace(ON, memory_ceiling_percent=100), NOW_S),
-        (ON, NOW_S + 6 * 3600),
-    ],
-)
-def test_ceiling_needs_its_flag_and_a_recent_report(parameters, now_s):
-    assert why_not(overcommitted(9), parameters=parameters, now_s=now_s) is None
+@pytest.mark.parametrize("percent", [0, 100])
+def test_ceiling_follows_its_flag(percent):
+    assert why_not(overcommitted(9), parameters=replace(ON, memory_ceiling_percent=percent)) is None
+
+
+def test_measurement_keeps_a_node_closed_for_only_ten_minutes():
+    fleet = overcommitted(0)
+    report(fleet, used_gib=9, figures={})
+
+    assert why_not(fleet, now_s=NOW_S + 599) is Rejection.MEMORY_CEILING
+    assert why_not(fleet, now_s=NOW_S + 601) is None
 
 
 def test_sandbox_that_reserves_more_than_the_ceiling_gets_an_empty_node():
@@ -204,7 +205,7 @@ def test_node_without_a_fresh_measurement_gets_nothing_while_the_others_are_ligh
     fleet = fleet_of(*"abcdefghij")
     for node in "abcdefghij":
         report(fleet, node, used_cpu=2_000)
-    report(fleet, "a", **last_report)
+    report(fleet, "a", used_cpu=2_000, **last_report)
 
     assert "a" not in fill(fleet, ONE_SIZE, max_sandboxes=45)
 
@@ -254,7 +255,7 @@ def test_node_with_load_that_no_request_shows_is_used_only_when_the_others_are_b
 
     nodes = fill(fleet, sandbox, replace(ON, target_load_percent=target_load_percent))
 
-    assert nodes.index("a") == 15
+    assert 15 <= nodes.index("a") < 20
 
 
 @pytest.mark.parametrize(

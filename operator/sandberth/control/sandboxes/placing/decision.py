@@ -31,6 +31,7 @@ from sandberth.control.scheduling.explanation import no_node_message
 from sandberth.control.scheduling.warmstart import Hit, Miss
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.bestofk import choose
+from sandberth.core.placement.ceilings import AT_A_CEILING
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import FULL_BY_OWN_RULES, own_rules_may_apply
 from sandberth.core.placement.fit import Requirements
@@ -244,7 +245,7 @@ def _gates_of(pod: PodFacts | None) -> str:
 
 
 def _is_full_by_own_rules(choice: NodeChoice) -> bool:
-    """Return whether a node was rejected by the memory ceiling or `maxSandboxes`, which kube-scheduler ignores."""
+    """Return whether a node was rejected by a ceiling or `maxSandboxes`, which kube-scheduler ignores."""
     return any(why in choice.rejected for why in FULL_BY_OWN_RULES)
 
 
@@ -294,7 +295,7 @@ def _ask_for_node(
 ) -> CreateUnbound | Delegate | None:
     """Create a Pod that autoscalers see: an unbound one, or else one for kube-scheduler. Return None if neither works.
 
-    kube-scheduler must not get a Pod that it would put on a node at the memory ceiling. A node at `maxSandboxes` rules
+    kube-scheduler must not get a Pod that it would put on a node at a ceiling. A node at `maxSandboxes` rules
     it out too, but only if an unbound Pod can serve instead.
     """
     unbound = inputs.unbound
@@ -302,7 +303,7 @@ def _ask_for_node(
     if unbound_pod_can_serve:
         must_avoid_scheduler = _is_full_by_own_rules(choice)
     else:
-        must_avoid_scheduler = Rejection.MEMORY_CEILING in choice.rejected
+        must_avoid_scheduler = not AT_A_CEILING.isdisjoint(choice.rejected)
     if not must_avoid_scheduler and not _operator_binds(sandbox, requirements, inputs, cluster):
         return _delegate(sandbox, inputs.new_pod, cluster, choice)
     if not unbound.may_bind or unbound.is_at_limit:

@@ -38,6 +38,7 @@ from sandberth.control.scheduling.explanation import decision_record, placed_mes
 from sandberth.control.telemetry.logfilter import NEVER_SUPPRESS
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.bestofk import reserve
+from sandberth.core.placement.ceilings import AT_A_CEILING
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.names import PlacedReason
@@ -208,7 +209,7 @@ class Placer:
                 rejections = {} if choice is None else choice.rejected
                 is_held_back = Rejection.KEPT in rejections
                 pause_seconds = waits.wait_for_node(work, requirements, excluded, is_held_back=is_held_back)
-                if Rejection.MEMORY_CEILING in rejections:
+                if not AT_A_CEILING.isdisjoint(rejections):
                     waits.for_node.recheck_later()
             case Wait(until=Until.ITS_TURN):
                 pass
