@@ -190,7 +190,7 @@ class PlacedReason(Reason):
     POD_LOST = "PodLost", "its Pod is gone; a new one is created"
     CREATE_UNANSWERED = (
         "CreateUnanswered",
-        "the API server has not responded to the Pod create; the same request is repeated",
+        "the API server has throttled or not answered the Pod create; it is tried again",
     )
     INTERNET_NOT_ALLOWED = (
         "InternetNotAllowed",
