@@ -25,6 +25,7 @@ from sandberth.client.batches import T
 from sandberth.client.changes import Change
 from sandberth.client.commands.arguments import (
     Env,
+    KillScope,
     Timeout,
     User,
     Words,
@@ -383,6 +384,7 @@ class Sandbox:
         truncate: bool = False,
         detach: bool = False,
         resumable: bool | None = None,
+        kill: KillScope = "all",
     ) -> ExecResult:
         """Run a command in the Sandbox and return its exit code and output. Its background processes keep running.
 
@@ -391,6 +393,8 @@ class Sandbox:
         (not found) or 126, as in a shell. After `timeout` seconds, Ctrl-C or more than `max_output_bytes` of
         output, the command and all that it started are killed; see `ExecTimeout.killed`. With `truncate` no amount of
         output kills it, and the result has the last `max_output_bytes` of each stream.
+
+        With `kill="group"` only the command's process group is killed, so daemons that have called setsid survive.
 
         `detach` only starts the command, as `docker exec --detach` does. It gets no input, and prints to the
         container's log if its user may.
@@ -417,6 +421,7 @@ class Sandbox:
                     truncate=truncate,
                     detach=detach,
                     resumable=resumable,
+                    kill=kill,
                 )
             ),
         )
@@ -433,6 +438,7 @@ class Sandbox:
         user: User = None,
         timeout: Timeout = None,
         container: str | None = None,
+        kill: KillScope = "all",
     ) -> "AbstractContextManager[Process]":
         """Run a command as `exec` does, but during a `with` block, with streaming input and output.
 
@@ -452,6 +458,7 @@ class Sandbox:
                     user=user,
                     timeout=timeout,
                     container=container,
+                    kill=kill,
                 )
             ),
         )

@@ -6,7 +6,17 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from typing import Any, Literal, NamedTuple, Self, overload
 
-from sandberth.client.commands.arguments import Env, Timeout, User, Words, bytes_of, check_byte_limit, command_of
+from sandberth.client.commands.arguments import (
+    Env,
+    KillScope,
+    Timeout,
+    User,
+    Words,
+    bytes_of,
+    check_byte_limit,
+    check_kill_scope,
+    command_of,
+)
 from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, ExecResult, Executor
 from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.commands.queues import CommandQueues
@@ -247,6 +257,7 @@ class AsyncSandbox:
         truncate: bool = False,
         detach: bool = False,
         resumable: bool | None = None,
+        kill: KillScope = "all",
     ) -> ExecResult:
         """Run a command in the Sandbox and return its exit code and output. Its background processes keep running.
 
@@ -255,6 +266,8 @@ class AsyncSandbox:
         (not found) or 126, as in a shell. After `timeout` seconds, cancellation or more than `max_output_bytes` of
         output, the command and all that it started are killed; see `ExecTimeout.killed`. With `truncate` no amount of
         output kills it, and the result has the last `max_output_bytes` of each stream.
+
+        With `kill="group"` only the command's process group is killed, so daemons that have called setsid survive.
 
         `detach` only starts the command, as `docker exec --detach` does. It gets no input, and prints to the
         container's log if its user may.
@@ -266,6 +279,7 @@ class AsyncSandbox:
         UserUnavailable, SandboxNotRunning, SandboxNotFound and Forbidden.
         """
         check_byte_limit("max_output_bytes", max_output_bytes)
+        check_kill_scope(kill)
         if detach and stdin is not None:
             raise ValueError("stdin cannot be combined with detach; write the input to a file")
         input_bytes = None if stdin is None else bytes_of("stdin", stdin)
@@ -273,7 +287,9 @@ class AsyncSandbox:
         if resumable is None:
             resumable = command_spec.timeout_seconds is None or command_spec.timeout_seconds > EXEC_SECONDS
         has_input = input_bytes is not None
-        command_spec = replace(command_spec, stdin=has_input, input=input_bytes, detach=detach, is_resumable=resumable)
+        command_spec = replace(
+            command_spec, stdin=has_input, input=input_bytes, detach=detach, is_resumable=resumable, kill=kill
+        )
         result = await self._executor.run(command_spec, max_output_bytes, truncate=truncate)
         return result.check() if check else result
 
@@ -289,14 +305,16 @@ class AsyncSandbox:
         user: User = None,
         timeout: Timeout = None,
         container: str | None = None,
+        kill: KillScope = "all",
     ) -> AbstractAsyncContextManager[AsyncProcess]:
         """Run a command as `exec` does, but during an `async with` block, with streaming input and output.
 
         At most a few hundred KiB of output are buffered. Leaving the block kills a running command.
         `tty` gives the command a terminal, which has only stdout. `lossless` has no effect, because no output is lost.
         """
+        check_kill_scope(kill)
         command_spec = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
-        return self._executor.process(replace(command_spec, stdin=stdin, tty=tty))
+        return self._executor.process(replace(command_spec, stdin=stdin, tty=tty, kill=kill))
 
     def _container(self, name: str | None) -> str:
         return self._snapshot.container if name is None else name

@@ -5,11 +5,13 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
+from typing import Literal
 
 Words = Sequence[str] | Sequence[str | os.PathLike[str]]
 Env = Mapping[str, str] | Mapping[str, str | None] | None
 Timeout = float | timedelta | None
 User = str | int | None
+KillScope = Literal["all", "group"]
 
 # Linux accepts arguments and variables of 128 KiB each, including a final zero, and by default of 2 MiB in total.
 _MAX_WORD_BYTES = 128 * 1024 - 1
@@ -33,6 +35,7 @@ class Command:
     tty: bool = False
     is_resumable: bool = False  # Whether it keeps running after a lost connection.
     detach: bool = False
+    kill: KillScope = "all"  # Which of its processes a timeout or cancellation ends.
     # If the command is one of the client's internal scripts, `purpose` describes it in error messages in place of its
     # text. Such a script looks for programs in the standard folders, whatever the container's PATH is.
     purpose: str = ""
@@ -127,6 +130,11 @@ def bytes_of(argument: str, content: object) -> bytes:
     except TypeError:
         hint = "; call its read() first" if hasattr(content, "read") else ""
         raise TypeError(f"{argument} must be text or bytes, not {type(content).__name__}{hint}") from None
+
+
+def check_kill_scope(kill: object) -> None:
+    if kill not in ("all", "group"):
+        raise ValueError(f'kill must be "all" or "group", not {kill!r}')
 
 
 def check_byte_limit(argument: str, limit: object) -> None:

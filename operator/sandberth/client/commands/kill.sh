@@ -1,7 +1,7 @@
 # Ends the processes of one command. A process belongs to it if it has the command's mark, or if its parent or the
-# leader of its session belongs to it.
+# leader of its session belongs to it. If $sb_scope is "group", only the wrapper's children and their process groups do.
 
-sb_denied=2
+sb_denied=2 sb_scope=all
 
 # Succeeds if the process whose folder is $1 has the mark $2.
 sb_has_mark() {
@@ -24,6 +24,15 @@ sb_is_marked() {
   return 1
 }
 
+# Succeeds if the process that sb_signal_all has just read belongs to the command.
+sb_belongs() {
+  if [ $sb_scope = group ]; then
+    case $found in *" $group "*) ;; *) [ $parent = $wrapper ] ;; esac
+  else
+    case $found in *" $parent "* | *" $session "*) ;; *) sb_is_marked $folder ;; esac
+  fi
+}
+
 # Sends the signal $1 to the command's processes, and adds new ones to $found. Sets $found_more if there were new ones,
 # $alive if any is still alive, and $denied if one may not be signalled.
 sb_signal_all() {
@@ -33,11 +42,10 @@ sb_signal_all() {
     while IFS= read -r line; do stat=$line; done <$folder/stat
     [ -n "$stat" ] && [ $pid != "$caller" ] || continue
     set -- ${stat##*) }
-    state=$1 parent=$2 session=$4
+    state=$1 parent=$2 group=$3 session=$4
     case $found in
       *" $pid "*) ;;
-      *" $parent "* | *" $session "*) found="$found$pid " found_more=yes ;;
-      *) sb_is_marked $folder || continue; found="$found$pid " found_more=yes ;;
+      *) sb_belongs || continue; found="$found$pid " found_more=yes ;;
     esac
     [ $state != Z ] || continue
     alive=yes
@@ -91,6 +99,11 @@ sb_kill() {
     done
     sb_stop_all
   fi
+
+  # Survivors may still hold the command's pipes, and would die of SIGPIPE without a reader.
+  [ $sb_scope = all ] || for pipe in /proc/$wrapper/fd/[3-6]; do
+    [ -p $pipe ] && { cat <&3 >/dev/null & } 3<$pipe
+  done
 
   passes=0
   while [ $((passes += 1)) -le 50 ]; do

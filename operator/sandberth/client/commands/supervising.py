@@ -149,7 +149,7 @@ class WrappedProcess(SupervisedProcess):
     async def kill(self) -> bool:
         """Kill the command and all that it started, once. Return whether that is confirmed."""
         if self._kill_task is None:
-            script = self._wrapper.kill_script(self._preparation)
+            script = self._wrapper.kill_script(self._preparation, self._wrapper.command.kill)
             self._kill_task = asyncio.create_task(self._container.run_script(script, self._kill_seconds))
         answer = await asyncio.shield(self._kill_task)
         # Without the wrapper's process ID, the script may have missed a command that was just starting.
@@ -213,7 +213,9 @@ class WrappedProcess(SupervisedProcess):
     async def _expire(self) -> ExecError | None:
         if self._end_report is not None or self._start_report is None:
             return None
-        script = self._wrapper.kill_script(self._preparation, is_timeout=True, command_pid=self._start_report.pid)
+        script = self._wrapper.kill_script(
+            self._preparation, self._wrapper.command.kill, is_timeout=True, command_pid=self._start_report.pid
+        )
         answer = await self._container.run_script(script, self._timeout_kill_seconds)
         if answer == wrapper.HAS_ENDED:
             return None

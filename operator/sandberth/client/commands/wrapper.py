@@ -29,7 +29,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from sandberth.client.commands import frames, storage
-from sandberth.client.commands.arguments import Command
+from sandberth.client.commands.arguments import Command, KillScope
 from sandberth.client.commands.podspec import MemorySetup
 from sandberth.client.errors import CwdUnavailable, ExecError, UserUnavailable
 from sandberth.client.shellfiles import load_script
@@ -192,13 +192,17 @@ class Wrapper:
         settings = _assignments(streams=_STDOUT_FD)  # A terminal merges stderr into stdout, so one report is enough.
         return _as_one_command(_WRAPPER, self._command_variables(), settings, run)
 
-    def kill_script(self, preparation: Preparation, *, is_timeout: bool = False, command_pid: int = 0) -> str:
-        """Return a script that kills the wrapper and all processes of its command, and removes the stored output.
+    def kill_script(
+        self, preparation: Preparation, scope: KillScope, *, is_timeout: bool = False, command_pid: int = 0
+    ) -> str:
+        """Return a script that kills the wrapper and the processes of its command, and removes the stored output.
 
         For a timeout they get time to clean up, and nothing happens if the process `command_pid` has already ended.
         """
         lines = [_SHORT_SCRIPT_PREAMBLE, _KILL]
         wrapper_pid = preparation.pid
+        if preparation.has_pid:  # Otherwise only the mark can identify the command.
+            lines.append(_assignments(scope=scope))
         if command_pid:
             has_ended = f"sb_has_ended_by_itself {command_pid} {wrapper_pid} {preparation.folder}"
             lines.append(f"{has_ended} && echo ended && exit")

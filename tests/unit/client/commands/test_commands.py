@@ -61,6 +61,7 @@ async def sandbox(node):
         ({"timeout": "5"}, TypeError, "timeout must be"),
         ({"timeout": float("nan")}, ValueError, "timeout must be"),
         ({"max_output_bytes": "1M"}, TypeError, "max_output_bytes must be"),
+        ({"kill": "none"}, ValueError, "kill must be"),
         ({"user": -1}, ValueError, "user must be"),
         ({"cwd": ["/"]}, TypeError, "cwd must be"),
     ],

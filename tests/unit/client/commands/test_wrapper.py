@@ -124,6 +124,28 @@ async def test_exec_kills_the_command_if_its_output_exceeds_the_limit_or_the_cal
     assert [is_alive((tmp_path / name).read_text()) for name in ("first", "second")] == [False, False]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("error", "prefix", "options"),
+    [
+        (ExecTimeout, [], {"timeout": 2, "resumable": True}),
+        (OutputTooLarge, [], {"max_output_bytes": 1}),
+        (OutputTooLarge, ["setsid"], {"max_output_bytes": 1}),
+    ],
+    ids=["timeout", "abandoned", "own group"],
+)
+async def test_killing_only_the_group_spares_a_daemon_which_can_still_print(sandbox, tmp_path, error, prefix, options):
+    daemon = "echo up; until [ -e go ]; do sleep 0.05; done; seq 100000 && seq 100000 >&2 && touch printed"
+    script = f"(sleep 60 & echo $$ $! >pids); setsid timeout 60 sh -c '{daemon}' & wait"
+
+    with pytest.raises(error):
+        await sandbox.exec([*prefix, "sh", "-c", script], kill="group", **options)
+    (tmp_path / "go").touch()
+
+    assert [is_alive(pid) for pid in (tmp_path / "pids").read_text().split()] == [False, False]
+    await sandbox.exec(["sh", "-c", "until [ -e printed ]; do sleep 0.05; done"], timeout=20)
+
+
 async def test_exec_with_truncate_lets_a_noisy_command_end_and_keeps_whole_characters_of_each_streams_end(sandbox):
     script = "yes | head -c 300000; printf 'ééé!'; yes | head -c 300000 >&2; printf 123456 >&2; exit 3"
 
