@@ -26,7 +26,7 @@ _MAX_CACHED_PROFILES = 4096
 
 class Evidence(IntEnum):
     SETTLED = auto()  # Each measurement of a settled Sandbox.
-    ROUGH = auto()  # The same, but it may be too low, as when it is derived from a node's total.
+    EXACT = auto()  # The same, without those that may be too low, such as the parts of a node's total.
     YOUNG = auto()  # The last measurement of each young Sandbox, which is all that a short job ever shows.
     RECENT = auto()  # All measurements of about the last minute, so that a rise shows quickly.
 
@@ -36,7 +36,7 @@ class Estimate(NamedTuple):
 
     low: int  # They use only what similar ones have shown so far.
     likely: int  # They use their whole size, until similar ones have settled.
-    high: int  # The same, but rough evidence does not suffice.
+    high: int  # The same, but only exact measurements count.
 
 
 @dataclass(slots=True)
@@ -129,10 +129,10 @@ class LearnedUsage:
         size = self._resource.amount(profile)
         low = min(round(ratio * size), self._resource.limit(profile))
         unused = max(0, size - low)
-        confidence = own.get(Evidence.SETTLED, _NO_EVIDENCE).confidence(now_s)
-        rough_confidence = max(confidence, own.get(Evidence.ROUGH, _NO_EVIDENCE).confidence(now_s))
-        likely = low + round((1 - rough_confidence) * unused)
-        high = low + round((1 - confidence) * unused)
+        settled_confidence = own.get(Evidence.SETTLED, _NO_EVIDENCE).confidence(now_s)
+        exact_confidence = own.get(Evidence.EXACT, _NO_EVIDENCE).confidence(now_s)
+        likely = low + round((1 - settled_confidence) * unused)
+        high = low + round((1 - exact_confidence) * unused)
         return Estimate(low, likely, high)
 
 

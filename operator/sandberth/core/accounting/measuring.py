@@ -119,10 +119,9 @@ def _learn_from_node(
         or breakdown.inflation > _MAX_NORMAL_INFLATION
         or breakdown.total >= _SATURATED_SHARE * capacity
     )
-    settled_evidence = Evidence.ROUGH if may_be_too_low else Evidence.SETTLED
     for profile, similar in running.items():
         measured = [each for each in similar if each.key in breakdown.by_sandbox]
-        _learn_from_sandboxes(learned, profile, measured, resource, settled_evidence, now_s=now_s)
+        _learn_from_sandboxes(learned, profile, measured, resource, is_exact=not may_be_too_low, now_s=now_s)
 
 
 def _learn_from_sandboxes(
@@ -130,8 +129,8 @@ def _learn_from_sandboxes(
     profile: Profile,
     sandboxes: list[Allocation],
     resource: Resource,
-    settled_evidence: Evidence,
     *,
+    is_exact: bool,
     now_s: float,
 ) -> None:
     limit = resource.limit(profile)
@@ -148,7 +147,9 @@ def _learn_from_sandboxes(
             replaced.append(each.taught[resource])
         each.taught[resource] = used
     if settled:
-        learned.learn(profile, settled_evidence, used=sum(settled), count=len(settled), now_s=now_s)
+        learned.learn(profile, Evidence.SETTLED, used=sum(settled), count=len(settled), now_s=now_s)
+    if settled and is_exact:
+        learned.learn(profile, Evidence.EXACT, used=sum(settled), count=len(settled), now_s=now_s)
     if young:
         newcomers = len(young) - len(replaced)
         learned.learn(profile, Evidence.YOUNG, used=sum(young) - sum(replaced), count=newcomers, now_s=now_s)

@@ -117,6 +117,17 @@ def test_weak_evidence_of_low_usage_does_not_open_the_ceiling(why):
     assert cluster.start(AGENT) == {"a": 16}
 
 
+def test_what_a_saturated_node_once_showed_gives_way_to_later_evidence():
+    cluster = Cluster("a", CEILING)
+    cluster.background["a"] = 14_000
+    cluster.teach(AGENT, uses=1_000)
+    cluster.background["a"] = 0
+    for _ in range(10):
+        cluster.teach(AGENT, uses=100)
+
+    assert cluster.start(AGENT) == {"a": 64}
+
+
 def test_total_still_corrects_its_own_node_once_the_sandboxes_have_settled():
     cluster = Cluster("a", CEILING, has_figures=False)
     cluster.start(AGENT)
