@@ -95,6 +95,8 @@ BASELINE_CAPABILITIES: Final = (
     "SETPCAP",
     "SYS_CHROOT",
 )
+# Lets every user listen on ports below 1024. All levels of Pod Security allow it.
+LOW_PORTS_SYSCTL: Final = {"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}
 # Changing this annotation in a pool's template replaces all warm Pods of the pool.
 RESTARTED_ANNOTATION = "kubectl.kubernetes.io/restartedAt"
 # A container ends for one of these reasons if the runtime could not start its program.

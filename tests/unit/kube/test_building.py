@@ -1,6 +1,7 @@
 """Tests how the Pod manifest is built from a Sandbox."""
 
 import copy
+import json
 from typing import Any
 from unittest.mock import ANY
 
@@ -9,6 +10,7 @@ import pytest
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.kube import names
 from sandberth.kube.podbuilding.building import base_pod_spec, build_pod
+from sandberth.kube.resources.poddecoding import decode_pod
 from tests.unit.kube.test_run_as import ROOT
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 
@@ -256,3 +258,47 @@ def test_malformed_template_fields_are_passed_on_unchanged_for_the_api_server_to
 
     for key, value in pod.items():
         assert built[key] == value
+
+
+# --- Low ports ---
+
+LOW_PORTS = [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]
+SETUID_IMAGE = an_image() | {"allowPrivilegeEscalation": True}
+
+
+def _setuid_template(**fields: Any) -> dict[str, Any]:
+    container = {"name": "main", "image": "busybox", "securityContext": {"allowPrivilegeEscalation": True}}
+    return {"podTemplate": {"spec": {"containers": [container], **fields}}}
+
+
+@pytest.mark.parametrize(
+    ("spec", "sysctls"),
+    [
+        (SETUID_IMAGE, LOW_PORTS),
+        (_setuid_template(), LOW_PORTS),
+        (an_image(), None),
+        (a_template(), None),
+        (SETUID_IMAGE | {"runtimeClassName": "gvisor"}, None),
+        (_setuid_template(hostNetwork=True), None),
+        (_setuid_template(securityContext={"sysctls": []}), []),
+    ],
+)
+def test_pod_with_privilege_escalation_opens_low_ports_where_that_cannot_stop_its_start(spec, sysctls) -> None:
+    assert _pod(spec)["spec"]["securityContext"].get("sysctls") == sysctls
+
+
+def test_low_ports_stay_out_of_the_spec_by_which_pools_match() -> None:
+    assert "sysctls" not in base_pod_spec(a_sandbox(_setuid_template()).spec)["securityContext"]
+
+
+def test_warm_pod_keeps_its_identity_with_low_ports_but_not_with_another_sysctl() -> None:
+    def identity(**context: Any) -> int:
+        pod = _pod(an_image())
+        labels = {names.POOL_LABEL: "box", names.WARM_LABEL: "digest"}
+        pod["metadata"] |= {"uid": "p-1", "resourceVersion": "1", "labels": labels}
+        pod["metadata"]["ownerReferences"][0]["kind"] = names.SANDBOXPOOL_KIND
+        pod["spec"]["securityContext"] |= context
+        return decode_pod(json.dumps(pod).encode()).warm.identity
+
+    assert identity(sysctls=LOW_PORTS) == identity()
+    assert identity(sysctls=[{"name": "net.ipv4.tcp_syncookies", "value": "0"}]) != identity()

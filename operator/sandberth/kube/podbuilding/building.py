@@ -125,6 +125,9 @@ def _pod(
     if requirements.divides_cpu:
         request = requirements.cpu_request_at(overcommit_percent) - requirements.overhead_cpu
         pod_spec["containers"][0]["resources"]["requests"]["cpu"] = format_cpu(request)
+    # This is not part of `base_pod_spec`, where it would change the digests of existing warm Pods.
+    if _gets_low_ports(pod_spec):
+        pod_spec["securityContext"] = {"sysctls": [dict(names.LOW_PORTS_SYSCTL)], **pod_spec["securityContext"]}
     given = pod_metadata(sandbox)
     network = network.at_least(Network(sandbox.spec.network or Network.OPEN))
     if network is not Network.OPEN:
@@ -150,6 +153,19 @@ def _pod(
         },
         "spec": pod_spec,
     }
+
+
+def _gets_low_ports(pod_spec: Mapping[str, Any]) -> bool:
+    """A Pod that allows setuid programs, as Docker does, also gets Docker's rule that any user may bind any port."""
+    if pod_spec.get("runtimeClassName"):
+        return False  # Another runtime may reject the sysctl.
+    if pod_spec.get("hostNetwork") or not isinstance(pod_spec.get("securityContext"), Mapping):
+        return False
+    for container in pod_spec["containers"]:
+        match container:
+            case {"securityContext": {"allowPrivilegeEscalation": True}}:
+                return True
+    return False
 
 
 def pod_metadata(sandbox: Sandbox) -> dict[str, dict[str, str]]:

@@ -235,7 +235,8 @@ def _identity_hash(spec: PodSpec, labels: Mapping[str, str]) -> int:
         (container.name, container.image, _with_current_capabilities(container.security_context))
         for container in _all_containers(spec)
     ]
-    fields = (containers, spec.security_context, spec.service_account_name, spec.runtime_class_name, spec.priority)
+    context = _without_low_ports(spec.security_context)
+    fields = (containers, context, spec.service_account_name, spec.runtime_class_name, spec.priority)
     return _hash_json((fields, network_of(labels)))
 
 
@@ -245,6 +246,13 @@ def _with_current_capabilities(context: Any) -> Any:
         return context
     capabilities = _EARLIER_ROOT_CAPABILITIES | {"add": names.ROOT_CAPABILITIES}
     return context | {"capabilities": capabilities}
+
+
+def _without_low_ports(context: Any) -> Any:
+    """Ignore the sysctl that earlier releases did not set, so that warm Pods stay usable after an upgrade."""
+    if not isinstance(context, dict) or context.get("sysctls") != [names.LOW_PORTS_SYSCTL]:
+        return context
+    return {key: value for key, value in context.items() if key != "sysctls"}
 
 
 def _has_warm_labels(labels: Mapping[str, str]) -> bool:
