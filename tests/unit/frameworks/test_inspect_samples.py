@@ -164,3 +164,13 @@ async def test_call_that_fails_by_itself_does_not_fail_the_sample(error):
         await call(sample, error)
 
     assert not sample.loss
+
+
+@pytest.mark.parametrize("code", [137, 143])
+async def test_lost_sample_advises_more_memory_only_if_the_container_itself_was_killed(code):
+    sample = RunningSample(None, Plan({}))
+
+    with pytest.raises(SampleLostError):
+        await call(sample, ExecInterrupted(f"its container exited with code {code} (OOMKilled)"))
+
+    assert ("raise mem_limit" in sample.loss) == (code == 137)

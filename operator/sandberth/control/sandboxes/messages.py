@@ -19,6 +19,7 @@ from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import UNSEEN_EXITS, PodFacts
 from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec, SandboxStatus
 
+_KILLED = 137
 _NEARLY_FULL = 0.8
 _WRONG_FORMAT_CODES = frozenset({1, 126, 255})  # What runtimes and shells exit with after "exec format error".
 
@@ -133,6 +134,9 @@ def _oom_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:
     """A container is also OOMKilled if its node runs out of memory faster than the kubelet can evict."""
     if pod.exit_reason != "OOMKilled":
         return ""
+    if pod.exit_code != _KILLED:
+        # containerd keeps this reason after the kill of any child.
+        return "one of its processes was killed earlier for lack of memory"
     size = spec.resources
     is_full = _is_nearly_full(fleet, pod.node_name)
     if spec.pod_template and is_full and pod.requests.memory_burst_bytes:

@@ -67,7 +67,8 @@ class RunningSample:
             raise SampleLostError(f"a process in Sandbox {self.sandbox.name} was killed, as its node ran out of memory")
         if done.out_of_memory and not self._has_warned_of_memory:
             self._has_warned_of_memory = True
-            LOG.warning("A command in Sandbox %s was killed for its memory; %s", self.sandbox.name, _MEMORY_FIX)
+            message = "A command in Sandbox %s was killed for lack of memory; unless its node ran out, %s"
+            LOG.warning(message, self.sandbox.name, _MEMORY_FIX)
 
     async def warn_of_ended_service(self) -> None:
         """Log that one of several services is down, which the calls to the others do not show."""
@@ -79,4 +80,6 @@ class RunningSample:
 
 
 def _with_fix(problem: str) -> str:
-    return f"{problem}; {_MEMORY_FIX}" if "OOMKilled" in problem else problem
+    # With another exit code, the reason only means that a child was killed earlier.
+    is_out_of_memory = "OOMKilled" in problem and "code 137" in problem
+    return f"{problem}; {_MEMORY_FIX}" if is_out_of_memory else problem

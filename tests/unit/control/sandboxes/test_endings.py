@@ -136,3 +136,11 @@ def test_oom_kill_on_a_nearly_full_node_advises_to_reserve_more_first():
     pod = a_failed_pod(node_name="node-a", exit_code=137, exit_reason="OOMKilled")
 
     assert "so raise resources.memory, or resources.memoryLimit" in outcome(UP_TO_4GI, pod, fleet).message
+
+
+@pytest.mark.parametrize("spec", [an_image(), a_template()])
+def test_oom_reason_with_the_programs_own_exit_code_only_mentions_an_earlier_kill(spec):
+    message = outcome(spec, a_failed_pod(exit_code=1, exit_reason="OOMKilled")).message
+
+    assert "killed earlier" in message
+    assert "raise" not in message

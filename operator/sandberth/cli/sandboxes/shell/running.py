@@ -168,7 +168,7 @@ async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
         try:
             code = await programs.run_command(sandbox, _in_workdir(options), stdin=options.stdin, tty=options.tty)
         except SandboxEnded as error:
-            if "OOMKilled" in error.message:
+            if "OOMKilled" in error.message and f"code {_KILLED}" in error.message:
                 _explain(Exit(_KILLED, "OOMKilled", ""), options)
             raise
         if code == _KILLED:
@@ -188,7 +188,10 @@ async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
 
 
 def _explain(ended: Exit, options: Run) -> None:
-    if ended.reason == "OOMKilled":
+    if ended.reason == "OOMKilled" and ended.code == _KILLED:
         LOG.warning("the program needed more than %s of memory; raise %s", *options.memory_limit)
+    elif ended.reason == "OOMKilled":
+        # containerd keeps this reason after the kill of any child.
+        LOG.warning("a process was killed earlier for lack of memory")
     elif ended.message:
         LOG.warning("%s: %s", ended.reason, ended.message)

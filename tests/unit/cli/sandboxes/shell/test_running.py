@@ -1,4 +1,4 @@
-"""Tests how the command of `sandberth run --detach --copy` waits for its files, with local processes as the Sandbox."""
+"""Tests how `sandberth run` waits for copied files and explains an end, with local processes as the Sandbox."""
 
 import asyncio
 import sys
@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from sandberth.cli.sandboxes.shell import running
+from sandberth.client.exits import Exit
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the test needs sh")
 
@@ -76,3 +77,11 @@ async def test_detached_command_starts_after_an_upload_that_outlasts_its_patienc
         await running._leave(sandbox, options, await running._prepare(sandbox, options))
 
         assert await process.communicate() == (b"ran\n", b"")
+
+
+@pytest.mark.parametrize(("code", "text"), [(137, "raise --memory"), (1, "killed earlier"), (0, "killed earlier")])
+def test_oom_reason_advises_more_memory_only_if_the_program_itself_was_killed(code, text, caplog):
+    running._explain(Exit(code, "OOMKilled", ""), SimpleNamespace(memory_limit=("1Gi", "--memory")))
+
+    (message,) = caplog.messages
+    assert text in message
