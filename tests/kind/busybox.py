@@ -1,4 +1,4 @@
-"""Builds small images for the kind nodes: BusyBox as it is, without its shell, and with a USER."""
+"""Builds small images for the kind nodes: BusyBox as it is, without its shell, with a USER, and with an ENTRYPOINT."""
 
 import subprocess
 import tempfile
@@ -13,6 +13,7 @@ BUSYBOX = "sandberth-test-busybox:1"
 WITHOUT_SHELL = "sandberth-test-without-shell:1"
 AS_GUEST = "sandberth-test-as-guest:1"
 AS_STRANGER = "sandberth-test-as-stranger:1"
+WITH_ENTRYPOINT = "sandberth-test-with-entrypoint:1"
 # Both BusyBox images are statically linked.
 _OFFICIAL = "busybox:1.37-musl"
 _SELF_BUILT = "sandberth-bed/busybox:1"
@@ -26,6 +27,7 @@ _STEPS = {
     BUSYBOX: _ADD_GUEST,
     AS_GUEST: f"{_ADD_GUEST}\nUSER guest",
     AS_STRANGER: "USER 4321",
+    WITH_ENTRYPOINT: 'ENTRYPOINT ["sh", "-c", "echo $* >/tmp/arguments", "sh"]',
     WITHOUT_SHELL: "RUN rm /bin/sh",
 }
 

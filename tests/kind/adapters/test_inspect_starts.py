@@ -1,4 +1,4 @@
-"""How Inspect's samples start with an image's USER, under Pod Security, and without their image."""
+"""How Inspect's samples start with an image's USER or ENTRYPOINT, under Pod Security, and without their image."""
 
 from functools import partial
 
@@ -9,7 +9,7 @@ from sandberth.frameworks.inspect_ai import starting
 from sandberth.frameworks.inspect_ai.compose import compose_plan
 from sandberth.frameworks.inspect_ai.fallbacks import Fallback
 from sandberth.frameworks.inspect_ai.samples import Samples
-from tests.kind.busybox import AS_GUEST, AS_STRANGER, BUSYBOX, load_busybox_images
+from tests.kind.busybox import AS_GUEST, AS_STRANGER, BUSYBOX, WITH_ENTRYPOINT, load_busybox_images
 
 
 @pytest.fixture
@@ -40,6 +40,15 @@ async def test_sample_keeps_the_images_user_with_a_warning_if_root_could_not_swi
 
     assert await uid(sample) == "4321"
     assert Fallback.NO_ROOT.value in sample.plan.warnings
+
+
+async def test_sample_passes_its_command_to_the_entrypoint_of_a_prebuilt_image_and_outlives_it(samples):
+    check = {"test": "test -s /tmp/arguments", "interval": "5s", "timeout": "5s"}
+
+    sample = await start(samples, WITH_ENTRYPOINT, entrypoint=None, command="tail -f /dev/null", healthcheck=check)
+
+    assert (await sample.sandbox.exec(["cat", "/tmp/arguments"])).stdout == "tail -f /dev/null\n"
+    assert not sample.plan.warnings
 
 
 async def test_sample_runs_as_non_root_under_pod_security_unless_its_file_names_a_user(cluster, namespace, samples):

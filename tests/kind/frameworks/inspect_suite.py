@@ -129,6 +129,21 @@ async def test_inspect_provider_puts_the_output_so_far_into_a_timeout_error(root
     assert (raised.value.truncated_output, raised.value.reason) == ("so far\n", "command")
 
 
+async def test_inspect_provider_spares_a_daemon_but_not_the_process_group_at_a_timeout(root):
+    with pytest.raises(SandboxTimeoutError):
+        await root.exec(["sh", "-c", "setsid sleep 765 >/dev/null 2>&1 & sleep 766 & wait"], timeout=3)
+
+    processes = (await root.exec(["ps", "aux"])).stdout
+    assert "sleep 765" in processes
+    assert "sleep 766" not in processes
+
+
+async def test_inspect_provider_lets_any_user_bind_a_low_port(nobody):
+    result = await nobody.exec(["python", "-c", "import socket; socket.socket().bind(('127.0.0.1', 80))"])
+
+    assert result.success, result.stderr
+
+
 async def test_inspect_provider_kills_a_cancelled_command(root):
     async def is_running():
         return "sleep 987" in (await root.exec(["ps", "aux"])).stdout
@@ -317,3 +332,13 @@ async def test_inspect_provider_rejects_a_file_that_inspect_does_not_pass_on(dec
     log = await evaluate(samples, tmp_path, config="unusual.yml" if declared_by == "task" else compose())
 
     assert "does not pass the docker configuration unusual.yml" in log.error.message
+
+
+async def test_inspect_provider_names_the_one_sample_of_a_set_that_it_rejects(tmp_path):
+    unsupported = ("docker", compose(network_mode="host"))
+    samples = [Sample("Run.", id="plain"), Sample("Run.", id="on-the-host", sandbox=unsupported)]
+
+    log = await evaluate(samples, tmp_path, config=compose())
+
+    assert "Sample on-the-host of task " in log.error.message
+    assert "network_mode 'host' is not supported" in log.error.message

@@ -76,7 +76,7 @@ def engine(tmp_path, monkeypatch):
     (folder / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", str(folder))
     monkeypatch.setenv(REGISTRY_VARIABLE, "localhost:5001")
-    monkeypatch.setattr(building, "_STOP_SECONDS", 0.1)
+    monkeypatch.setattr("sandberth.frameworks.inspect_ai.engine._STOP_SECONDS", 0.1)
     return Engine(folder)
 
 

@@ -243,7 +243,6 @@ def test_inspect_provider_converts_a_compose_healthcheck_to_a_command_with_inter
     ("keys", "warning"),
     [
         ("stop_grace_period: 1s", "services.default.stop_grace_period has no effect"),
-        ("command: sleep 1", "services.default.command runs without the image's ENTRYPOINT"),
         ("working_dir: /work", "services.default.working_dir has no effect on the image's own program"),
         ("environment: [A=$UNSET]", "the variable UNSET is not set"),
         ("restart: always", "services.default.restart is ignored: the program is not restarted, which can change"),

@@ -7,30 +7,24 @@ The push is never skipped. It uploads only what the registry lacks, and it tells
 
 import asyncio
 import hashlib
-import json
 import os
 import re
-import shutil
-import signal
 import sys
 import tempfile
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
-from sandberth.client import SandberthError
+from sandberth.frameworks.inspect_ai.engine import BuildError, Engine, find_engine
 from sandberth.frameworks.inspect_ai.plan import Build, ConfigError, Image
 
 REGISTRY_VARIABLE = "SANDBERTH_INSPECT_REGISTRY"
 _REPOSITORY = "sandberth-inspect"  # All images share it, because some registries do not create repositories on a push.
 _BUILDS_AT_ONCE = 4
-_LAST_LINES = 20
-_LINE_CHARACTERS = 1000
-_MIN_SECRET_LENGTH = 4  # Hiding a value such as "1" would garble the output.
 _ANSWER_SECONDS = 30.0
 _CHECK_PAUSE_SECONDS = 10.0
-_STOP_SECONDS = 5.0
 # The engines take a first part without a dot or a port for an account on Docker Hub, which the user may not mean.
 _PREFIX = re.compile(r"(localhost|[\w-]+(\.[\w-]+)+|([\w.-]+|\[[\da-f:]+\]):\d+)(/[a-z\d]+([._-]+[a-z\d]+)*)*")
 _UNREACHABLE = re.compile(r"dial tcp|Timeout exceeded|handshake timeout|deadline exceeded|x509:|response to HTTPS")
@@ -40,10 +34,6 @@ _ENGINE_VARIABLE = re.compile(
     r"PATH|HOME|TMPDIR|(LD|XDG|BUILDX|BUILDKIT|BUILDAH|CONTAINERS)_\w+|CONTAINER_(HOST|CONNECTION)"
     r"|DOCKER_(HOST|CONTEXT|CONFIG|CERT_PATH|TLS\w*|API_VERSION|BUILDKIT|DEFAULT_PLATFORM)"
 )
-
-
-class BuildError(SandberthError):
-    """An image could not be built or pushed. The message ends with the engine's own output."""
 
 
 def _print(line: str) -> None:
@@ -86,29 +76,26 @@ class _Job:
         self._show = show
         self._repository = f"{_registry(build)}/{_REPOSITORY}"
         self._name = re.sub(r"[^a-z\d]+", "-", build.context.name.lower(), flags=re.ASCII)[:40].strip("-") or "image"
-        engine = shutil.which("docker") or shutil.which("podman")
+        engine = find_engine()
         if engine is None:
             raise ConfigError(f"{build.dockerfile}: building it needs docker or podman on PATH; install one of them")
-        self._engine = Path(engine)
-        parts = ((part.strip(), name) for name, value in build.args for part in value.splitlines())
-        secrets = (each for each in parts if len(each[0]) >= _MIN_SECRET_LENGTH)
-        self._secrets = sorted(secrets, key=lambda each: -len(each[0]))
+        self._engine = Engine(engine, build.args)
 
     async def run(self) -> Image:
         inputs = await asyncio.to_thread(_fingerprint, self._build)
         await self._check_registry()
         tag = await self._tag(inputs)
         try:
-            config = await self._config(tag)
+            image = await self._engine.local_image(tag)
         except BuildError:
             built = tag
             await self._build_image(built)
             # The build may have pulled a base image, which the next run will find.
             if (tag := await self._tag(inputs)) != built:
-                await self._call("tag", built, tag)
-            config = await self._config(tag)
-        user, entrypoint, command = config
-        return Image(f"{self._repository}@{await self._push(tag)}", user, entrypoint, command)
+                await self._engine.call("tag", built, tag)
+            image = await self._engine.local_image(tag)
+        digest = await self._push(tag)
+        return replace(image, reference=f"{self._repository}@{digest}")
 
     async def _tag(self, inputs: str) -> str:
         """Return a tag for the inputs and for the local images that they mention, which may be base images."""
@@ -120,18 +107,9 @@ class _Job:
             if name != _REPOSITORY and name in text:
                 bases.append(line)
 
-        await self._call("images", "--no-trunc", "--format={{.Repository}} {{.Tag}} {{.ID}}", read=note)
+        await self._engine.call("images", "--no-trunc", "--format={{.Repository}} {{.Tag}} {{.ID}}", read=note)
         fingerprint = hashlib.sha256(repr((inputs, sorted(bases))).encode()).hexdigest()
         return f"{self._repository}:{self._name}-{fingerprint[:24]}"
-
-    async def _config(self, tag: str) -> tuple[str, tuple[str, ...], tuple[str, ...]]:
-        """Return the USER, ENTRYPOINT and CMD of a local image."""
-        lines: list[str] = []
-        await self._call("image", "inspect", "--format={{json .Config}}", tag, read=lines.append)
-        config = json.loads(next((line for line in lines if line.startswith("{")), "{}"))
-        user = config.get("User") or ""
-        is_root = set(user.split(":")) <= {"root", "0"}
-        return "" if is_root else user, tuple(config.get("Entrypoint") or ()), tuple(config.get("Cmd") or ())
 
     async def _build_image(self, tag: str) -> None:
         build = self._build
@@ -143,11 +121,11 @@ class _Job:
         self._report(f"Building {build.dockerfile}")
         # In its default format, podman would ignore the instruction SHELL.
         variables = hidden | {"BUILDAH_FORMAT": "docker"}
-        await self._call("build", *options, str(build.context), read=self._report, variables=variables)
+        await self._engine.call("build", *options, str(build.context), read=self._report, variables=variables)
 
     async def _push(self, tag: str) -> str:
         """Push an image, and return its digest in the registry."""
-        is_podman = "podman" in (await self._call("--version")).lower()  # It may be installed as `docker`.
+        is_podman = "podman" in (await self._engine.call("--version")).lower()  # It may be installed as `docker`.
         with tempfile.NamedTemporaryFile("r") as file:
             options = [f"--digestfile={file.name}"] if is_podman else []
             digests: deque[str] = deque(maxlen=1)
@@ -156,7 +134,7 @@ class _Job:
                 digests.extend(re.findall(r"digest: (sha256:[\da-f]{64})", line))
                 self._report(line)
 
-            pushing = asyncio.create_task(self._call("push", *options, tag, read=note))
+            pushing = asyncio.create_task(self._engine.call("push", *options, tag, read=note))
             try:
                 # A large layer and a registry that hangs are equally silent, so ask the registry in between.
                 while not (await asyncio.wait([pushing], timeout=_CHECK_PAUSE_SECONDS))[0]:
@@ -174,77 +152,15 @@ class _Job:
         problem = f"{self._engine.name} cannot reach {self._repository}; check the registry and {REGISTRY_VARIABLE}"
         try:
             async with asyncio.timeout(_ANSWER_SECONDS):
-                await self._call("pull", f"{self._repository}:connection-check")
+                await self._engine.call("pull", f"{self._repository}:connection-check")
         except TimeoutError:
             raise BuildError(f"{problem}: no answer within {_ANSWER_SECONDS:.0f} s") from None
         except BuildError as error:
             if _UNREACHABLE.search(str(error)):
                 raise BuildError(f"{problem}: {str(error).splitlines()[-1]}") from None
 
-    async def _call(
-        self, *arguments: str, read: Callable[[str], None] | None = None, variables: Mapping[str, str] | None = None
-    ) -> str:
-        """Run the engine, pass each line of its output to `read`, and return the last lines without secrets."""
-        start = asyncio.create_subprocess_exec(
-            self._engine,
-            *arguments,
-            env={**os.environ, **(variables or {})},
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-            limit=2**20,
-            start_new_session=True,  # Its plugins and helpers can then be stopped with it.
-        )
-        process = await _started(start)
-        last: deque[str] = deque(maxlen=_LAST_LINES)
-        try:
-            while process.stdout and not process.stdout.at_eof():
-                try:
-                    line = (await process.stdout.readline()).decode(errors="replace").rstrip()
-                except ValueError:  # The reader has dropped a line that exceeds its limit.
-                    continue
-                if line:
-                    last.append(self._printable(line))
-                    if read:
-                        read(line)
-            await process.wait()
-        except BaseException:
-            await _stop(process)
-            raise
-        output = "\n".join(last)
-        if process.returncode:
-            raise BuildError(f"{self._engine.name} {arguments[0]} exited with code {process.returncode}:\n{output}")
-        return output
-
     def _report(self, line: str) -> None:
-        self._show(f"[{self._name}] {self._printable(line)}")
-
-    def _printable(self, line: str) -> str:
-        for secret, name in self._secrets:
-            line = line.replace(secret, f"${{{name}}}")
-        return re.sub(r"\x1b\[[\d;]*[A-Za-z]", "", line)[-_LINE_CHARACTERS:]
-
-
-async def _started(start: Awaitable[asyncio.subprocess.Process]) -> asyncio.subprocess.Process:
-    """Wait for a new process. If this is cancelled, stop its whole group, where asyncio would kill only the leader."""
-    starting = asyncio.ensure_future(start)
-    try:
-        return await asyncio.shield(starting)
-    except asyncio.CancelledError:
-        with suppress(OSError):
-            await _stop(await starting)
-        raise
-
-
-async def _stop(process: asyncio.subprocess.Process) -> None:
-    """End a process and its children. podman needs a moment to remove the container of the current step."""
-    try:
-        with suppress(ProcessLookupError, TimeoutError):
-            os.killpg(process.pid, signal.SIGTERM)
-            await asyncio.wait_for(process.communicate(), _STOP_SECONDS)
-    finally:
-        with suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a group of zombies.
-            os.killpg(process.pid, signal.SIGKILL)
+        self._show(f"[{self._name}] {self._engine.printable(line)}")
 
 
 def _registry(build: Build) -> str:

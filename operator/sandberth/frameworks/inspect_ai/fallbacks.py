@@ -12,6 +12,10 @@ from sandberth.kube import defaults, newfields
 
 Planner = Callable[[Images], Plan]
 _DEFAULT_SIZES = (defaults.MEMORY, "4Gi")
+_NO_ENTRYPOINT = (
+    "the ENTRYPOINT of {image} is unknown, so `command` runs without it, which can change a result. "
+    "Run `docker pull {image}` or `podman pull` on this machine first, or set `entrypoint` in the Compose file"
+)
 
 
 class Fallback(Enum):
@@ -60,4 +64,7 @@ def plan_with(fallbacks: set[Fallback], planner: Planner, images: Images) -> Pla
         limit = fields.pop("memory_limit", None)
         if limit and (fields.get("memory"), limit) != _DEFAULT_SIZES:
             fields["memory"] = limit
-    return replace(plan, fields=fields, warnings=(*plan.warnings, *sorted(each.value for each in fallbacks)))
+    warnings = [*plan.warnings, *sorted(each.value for each in fallbacks)]
+    if unknown := plan.services[0].unknown_entrypoint_of:
+        warnings.append(_NO_ENTRYPOINT.format(image=unknown))
+    return replace(plan, fields=fields, warnings=tuple(warnings))

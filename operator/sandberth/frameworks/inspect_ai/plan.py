@@ -57,6 +57,8 @@ class Service:
     """The image's name, if the plan would change with knowledge of the image's user."""
     is_awaited: bool = False
     """Whether it must be healthy before the provider starts the default service's program."""
+    unknown_entrypoint_of: str | None = None
+    """The image's name, if `program` should begin with its ENTRYPOINT, but that is unknown."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,19 +25,25 @@ def start_of(service: ComposeService) -> Start:
     program = None
     if service.entrypoint is not None:
         program = (*service.entrypoint, *(service.command or ()))
-    elif service.command is not None and (service.command or image.entrypoint is not None):
+    elif service.command is not None and (service.command or service.build):
         program = (*(image.entrypoint or ()), *service.command)
-        if image.entrypoint is None:
-            fix = "Repeat that in `entrypoint`, or set `entrypoint: []` if the image has none"
-            keys.warn("command", f"runs without the image's ENTRYPOINT. {fix}")
-    elif image.entrypoint is not None and (user or image.user or service.init or service.working_dir):
-        program = (*image.entrypoint, *(image.command or ()))
+    elif service.build and (user or image.user or service.init or service.working_dir):
+        program = (*(image.entrypoint or ()), *(image.command or ()))
     elif user and user.partition(":")[0] not in {"root", "0"}:
         keys.reject("user", "needs `command`, because the image's own program would run as root")
     is_idle = program is not None
     unknown_image = image.reference if is_idle and not user and image.user is None else None
     user = user or (image.user if is_idle else None) or None
-    found = Service(service.name, None, user, service.working_dir, program or (), service.health_check, unknown_image)
+    lacks_entrypoint = is_idle and service.entrypoint is None and image.entrypoint is None
+    found = Service(
+        service.name,
+        user=user,
+        working_dir=service.working_dir,
+        program=program or (),
+        health_check=service.health_check,
+        image=unknown_image,
+        unknown_entrypoint_of=image.reference if lacks_entrypoint else None,
+    )
     return Start(found, is_idle)
 
 

@@ -96,8 +96,11 @@ class SandberthEnvironment(SandboxEnvironment):
         cls, config: SandboxEnvironmentConfigType | None, metadata: dict[str, str]
     ) -> dict[str, str]:
         """Check a sample's configuration. Inspect calls this for every sample before the first one starts."""
-        _check_nothing_was_dropped(config)
-        plan = _plan(config, {_SAMPLE_ID: "1", **metadata}, {})
+        try:
+            _check_nothing_was_dropped(config)
+            plan = _plan(config, {_SAMPLE_ID: "1", **metadata}, {})
+        except ConfigError as error:
+            raise ConfigError(f"{_task_and_sample()} cannot run on Sandberth: {error}") from None
         for warning in plan.warnings:
             _warn_once(warning)
         if plan.builds:
@@ -206,6 +209,7 @@ class SandberthEnvironment(SandboxEnvironment):
                     max_output_bytes=SandboxEnvironmentLimits.MAX_EXEC_OUTPUT_SIZE,
                     truncate=True,
                     resumable=True,
+                    kill="group",  # As under Docker, a daemon survives the timeout of the command that started it.
                 )
                 self._sample.check_memory(done)
                 return done
@@ -287,6 +291,17 @@ def _of_caller(kind: type[T]) -> T | None:
         if frame.f_globals.get("__name__", "").startswith("inspect_ai."):
             return next((value for value in frame.f_locals.values() if isinstance(value, kind)), None)
     return None
+
+
+def _task_and_sample() -> str:
+    """Name what Inspect is checking. In a set such as Harbor's, each task is a sample."""
+    task = _of_caller(Task)
+    sample = _of_caller(Sample)
+    if task is None:
+        return "The task"
+    if sample is None or sample.id is None:
+        return f"Task {task.name}"
+    return f"Sample {sample.id} of task {task.name}"
 
 
 def _is_passed_on(file: str) -> bool:

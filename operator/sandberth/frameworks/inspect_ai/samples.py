@@ -17,6 +17,7 @@ from sandberth.client.fields import generate_name, idle_fields
 from sandberth.frameworks.inspect_ai.building import Builder
 from sandberth.frameworks.inspect_ai.fallbacks import Fallback, Planner, fallbacks_for, plan_with
 from sandberth.frameworks.inspect_ai.plan import Build, Image, Plan
+from sandberth.frameworks.inspect_ai.prebuilt import PrebuiltImages
 from sandberth.frameworks.inspect_ai.running import RunningSample
 from sandberth.frameworks.inspect_ai.starting import BlockedError, prepare, read_user, wait_until_ready
 from sandberth.kube.names import INSPECT_PREFIX, ReadyReason
@@ -59,6 +60,7 @@ class Samples:
         self._runtime_class = runtime_class
         self._names: set[str] = set()
         self._builder = Builder()
+        self._prebuilt = PrebuiltImages()
         self._images: dict[Build | str, Image] = {}
         self._experiences: dict[str, _Experience] = {}
 
@@ -77,6 +79,7 @@ class Samples:
         """Return a Sandbox that is ready for a sample. After an error or cancellation it is deleted."""
         plan = planner({})
         await self.build(plan.builds)
+        await self._look_up_entrypoint(plan)
         key = repr((plan.fields.get("image") or plan.fields.get("template"), plan.builds))
         if (experience := self._experiences.get(key)) is None:
             experience = self._experiences[key] = _Experience()
@@ -96,6 +99,11 @@ class Samples:
         finally:
             experience.has_started.set()
 
+    async def _look_up_entrypoint(self, plan: Plan) -> None:
+        name = plan.services[0].unknown_entrypoint_of
+        if name and (image := await self._prebuilt.find(name)):
+            self._images[name] = image
+
     async def _start_with_fallbacks(
         self, planner: Planner, experience: _Experience, labels: dict[str, str], annotations: dict[str, str]
     ) -> RunningSample:
@@ -111,7 +119,9 @@ class Samples:
                 await wait_until_ready(sandbox, plan, self._start_seconds)
                 for image, service in unknown.items():
                     if image not in self._images:
-                        self._images[image] = Image(image, await read_user(sandbox, service))
+                        user = await read_user(sandbox, service)
+                        # Another sample may have looked the image up meanwhile.
+                        self._images.setdefault(image, Image(image, user))
                 if not unknown or plan_with(fallbacks, planner, self._images).fields == plan.fields:
                     await self._check_image_user(sandbox, plan)
                     # Only now is it certain that the fallbacks help.
