@@ -5,8 +5,9 @@ import logging
 from sandberth.client.asynchronous import AsyncClient
 from sandberth.client.blocking import Client, Files, Process, Sandbox
 from sandberth.client.changes import Change
+from sandberth.client.commands.connections import Chunk
 from sandberth.client.commands.execution import ExecResult
-from sandberth.client.commands.process import AsyncProcess, Chunk
+from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.errors import (
     AlreadyExists,
     CommandFailed,

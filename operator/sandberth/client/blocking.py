@@ -30,9 +30,11 @@ from sandberth.client.commands.arguments import (
     User,
     Words,
 )
+from sandberth.client.commands.connections import Chunk
 from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, ExecResult
-from sandberth.client.commands.process import AsyncProcess, Chunk, OutOfMemory
+from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.commands.queues import COMMANDS_AT_ONCE
+from sandberth.client.commands.state import OutOfMemory
 from sandberth.client.exits import Exit
 from sandberth.client.fields import SandboxFields
 from sandberth.client.files.operations import AsyncFiles, FileInfos
@@ -556,7 +558,7 @@ class Process:
         return cast("int", self._blocking(self._async.wait()))
 
     def write(self, data: bytes | str) -> None:
-        """Send input. The command must have been started with `stdin=True`.
+        """Send input. The command must have been started with `stdin=True`. Raises ExecError after `close_stdin`.
 
         This blocks while the command is not reading, and a command stops reading if nobody reads its output. To send
         more than about 100 kB, read the output from another task or thread at the same time.

@@ -19,7 +19,7 @@ from tests.kind.driver import IMAGE
 
 SEED = int(os.environ.get("SANDBERTH_SEED", "1"))
 FIELDS = {"run_as": "AlwaysRoot", "cpu": "1", "memory": "256Mi"}
-STORED = "ls -d /var/tmp/.sandberth-* /tmp/.sandberth-* /.sandberth-* 2>/dev/null"
+STORED = "ls -l /proc/[0-9]*/fd/4 2>/dev/null | grep sandberth-output"
 
 
 def sh(script):
@@ -150,12 +150,35 @@ def test_each_call_gives_its_exact_result_or_an_error_if_its_connection_breaks(c
 
 
 @pytest.mark.parametrize(("size", "is_stored"), [("1023Mi", False), ("1Gi", True)])
-def test_output_is_stored_outside_the_working_folder_and_only_on_a_large_disk(client, size, is_stored):
+def test_output_is_stored_only_on_a_large_disk(client, size, is_stored):
     with client.open(IMAGE, ephemeral_storage=size, **FIELDS) as sandbox:
-        during = sandbox.exec(sh(STORED), cwd="/var/tmp", user="nobody", timeout=None).stdout
+        during = sandbox.exec(sh(STORED), timeout=None).stdout
 
-        assert during.startswith("/tmp/.sandberth-output-") == is_stored
+        assert bool(during) == is_stored
         assert sandbox.exec(sh(STORED)).stdout == ""
+
+
+@pytest.mark.parametrize(("image", "user"), [(IMAGE, None), (IMAGE, "nobody"), (BUSYBOX, None)])
+def test_command_can_neither_find_nor_delete_its_stored_output(cluster, client, tmp_path, image, user):
+    load_busybox_images(cluster)
+    search = "grep -Ras needle /tmp /var/tmp; find /tmp /var/tmp -mindepth 1"
+    wait = "touch /dev/shm/waiting; until [ -e /dev/shm/go ]; do sleep 0.1; done"
+    script = f"echo needle; sleep 0.2; {search}; find /tmp /var/tmp -mindepth 1 -delete; {wait}; seq 100000"
+    kubeconfig = shutil.copyfile(cluster.kind.kubeconfig, tmp_path / "kubeconfig")
+    with (
+        ThreadPoolExecutor() as threads,
+        closing(relayed(kubeconfig)) as relay,
+        Client(kubeconfig=kubeconfig, namespace=client.namespace) as through_relay,
+        client.open(image, **FIELDS) as witness,
+    ):
+        witness.exec(sh("find /tmp /var/tmp -mindepth 1 -delete"))
+        running = threads.submit(through_relay.get(witness.name).exec, sh(script), user=user, timeout=120)
+        witness.exec(sh("until [ -e /dev/shm/waiting ]; do sleep 0.1; done"))
+
+        relay.disconnect()
+        witness.exec(["touch", "/dev/shm/go"])
+
+        assert running.result().stdout == "needle\n" + numbers(100_000)
 
 
 def test_full_disk_spoils_neither_a_long_command_nor_the_file_that_a_write_would_replace(cluster, client):

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from sandberth.client import channels, endings
 from sandberth.client.commands import wrapper
-from sandberth.client.commands.process import AsyncProcess
+from sandberth.client.commands.connections import Break, Chunk, ExecConnection
 from sandberth.client.commands.shells import ContainerKey, NoAnswer, Shell
 from sandberth.client.errors import (
     ExecError,
@@ -135,21 +135,33 @@ class Container:
         words = (self.shell or wrapper.SHELLS[0], "-c", script)
 
         async def run_once() -> bytes:
-            output = b""
             async with AsyncExitStack() as stack:
                 # The Pod was found when the command started, which may be hours ago.
                 await self.locator.confirm(self.pod)
                 socket = await self.sockets.open(stack, self.pod, "exec", self._query(words))
-                async for chunk in AsyncProcess(socket, words):
-                    # Without a shell, the only output is the runtime's error on stderr, which `is_running` needs.
-                    if chunk.stream == "stdout" or self.shell is None:
-                        output = (output + chunk.data)[:_MAX_SCRIPT_OUTPUT_BYTES]
-            return output
+                return await self._read_answer(ExecConnection(socket, words[0]))
 
         try:
             return await self._retry(run_once, seconds, is_repeatable=True)
         except SandberthError:
             return b""
+
+    async def _read_answer(self, connection: ExecConnection) -> bytes:
+        """Return a script's stdout or, without a shell, the runtime's error, which `is_running` needs."""
+        output = b""
+        while isinstance(message := await connection.receive(), Chunk):
+            if message.stream == "stdout" or self.shell is None:
+                output = (output + message.data)[:_MAX_SCRIPT_OUTPUT_BYTES]
+        if isinstance(message, Break):
+            raise ExecInterrupted(message.symptom)
+        try:
+            channels.exit_code_of(message.content)
+        except channels.NotStarted as error:
+            if self.shell is None:
+                output += str(error).encode()
+        except ExecError as error:
+            raise ExecInterrupted(str(error)) from None
+        return output
 
     async def is_running(self) -> bool:
         output = await self.run_script(wrapper.probe_script())

@@ -10,11 +10,13 @@ from sandberth.client import channels
 from sandberth.client.commands import podspec, storage, wrapper
 from sandberth.client.commands.arguments import Command
 from sandberth.client.commands.containers import Container, NoShell
-from sandberth.client.commands.process import AsyncProcess, OutOfMemory
+from sandberth.client.commands.direct import DirectDriver
+from sandberth.client.commands.process import AsyncProcess, ProcessDriver
 from sandberth.client.commands.queues import CommandQueues
-from sandberth.client.commands.resuming import RECONNECT_SECONDS, ResumableProcess, Withdrawn
+from sandberth.client.commands.resuming import RECONNECT_SECONDS, Withdrawn
 from sandberth.client.commands.shells import IdleShells, Shell
-from sandberth.client.commands.supervising import SupervisedProcess, WrappedProcess
+from sandberth.client.commands.state import OutOfMemory
+from sandberth.client.commands.wrapped import WrappedDriver
 from sandberth.client.errors import CommandFailed, ExecError, OutputTooLarge
 from sandberth.client.locating import Locator, Pod
 from sandberth.client.sockets import Sockets
@@ -102,8 +104,9 @@ class Executor:
         """Wait for a turn in the Sandbox's queue, then yield a running command, and send it its `input`."""
         max_stall_seconds = self._max_stall_seconds(command)
         queue = self._queues.of(self._locator.last_read().uid)
-        async with queue.slot(command.display_words[0], max_stall_seconds), self.process(command) as process:
-            content = command.input if process.takes_input else None
+        async with queue.slot(command.display_words[0], max_stall_seconds), self._running(command) as driver:
+            process = AsyncProcess(driver)
+            content = command.input if driver.takes_input else None
             async with _sending_input(process, content):
                 yield process
 
@@ -113,8 +116,13 @@ class Executor:
         return max(seconds, self._sockets.requests.timeout_seconds)
 
     @asynccontextmanager
-    async def process(self, command: Command) -> AsyncIterator[SupervisedProcess]:
+    async def process(self, command: Command) -> AsyncIterator[AsyncProcess]:
         """Yield a running command. Leaving the block kills it if it still runs."""
+        async with self._running(command) as driver:
+            yield AsyncProcess(driver)
+
+    @asynccontextmanager
+    async def _running(self, command: Command) -> AsyncIterator[ProcessDriver]:
         async with AsyncExitStack() as stack:
             yield await self._locator.with_pod(lambda pod: self._start(stack, pod, command))
 
@@ -123,9 +131,10 @@ class Executor:
         query = channels.query_of((), container, stdin=stdin, tty=tty)
         async with AsyncExitStack() as stack:
             socket = await self._locator.with_pod(lambda pod: self._sockets.open_confirmed(stack, pod, "attach", query))
-            yield AsyncProcess(socket, ("the program",))
+            program = Command(("the program",), container, stdin=stdin, tty=tty)
+            yield AsyncProcess(DirectDriver(socket, program, container=None))
 
-    async def _start(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
+    async def _start(self, stack: AsyncExitStack, pod: Pod, command: Command) -> ProcessDriver:
         """Start a command, and try again a few times if a lost connection kept it from starting."""
         for _ in range(_MAX_START_RETRIES):
             with suppress(Withdrawn):
@@ -133,7 +142,7 @@ class Executor:
             await stack.aclose()  # Clean up after this attempt. The emptied stack serves the next one.
         return await self._start_once(stack, pod, command)  # This time, Withdrawn reaches the caller.
 
-    async def _start_once(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
+    async def _start_once(self, stack: AsyncExitStack, pod: Pod, command: Command) -> ProcessDriver:
         """Start a command with the first shell that the image has, or else without one."""
         wrapped = self._wrapper_for(pod, command)
         for program in wrapper.SHELLS:
@@ -151,13 +160,13 @@ class Executor:
             raise NoShell("the image has no sh")
         return await self._start_without_shell(stack, pod, command)
 
-    async def _start_without_shell(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
+    async def _start_without_shell(self, stack: AsyncExitStack, pod: Pod, command: Command) -> ProcessDriver:
         container = Container(self._sockets, self._locator, pod, command.container, shell=None)
         socket = await container.exec(stack, wrapper.without_shell(command), stdin=command.stdin, tty=command.tty)
-        process = SupervisedProcess(socket, command, container)
-        stack.push_async_callback(process.abandon)
-        await process.start()
-        return process
+        driver = DirectDriver(socket, command, container)
+        stack.push_async_callback(driver.abandon)
+        await driver.start()
+        return driver
 
     def _wrapper_for(self, pod: Pod, command: Command) -> wrapper.Wrapper:
         if pod.body is None:
@@ -170,14 +179,13 @@ class Executor:
 
     async def _start_wrapped(
         self, stack: AsyncExitStack, container: Container, wrapped: wrapper.Wrapper
-    ) -> WrappedProcess:
+    ) -> WrappedDriver:
         shell = await self._shell_for(container, wrapped)
-        process_class = ResumableProcess if shell.preparation.stores_output else WrappedProcess
-        process = process_class(shell, wrapped, container)
-        stack.push_async_callback(self._release, shell, process)
-        stack.push_async_callback(process.abandon)
-        await process.start()
-        return process
+        driver = WrappedDriver(shell, wrapped, container)
+        stack.push_async_callback(self._release, shell, driver)
+        stack.push_async_callback(driver.abandon)
+        await driver.start()
+        return driver
 
     async def _shell_for(self, container: Container, wrapped: wrapper.Wrapper) -> Shell:
         if wrapped.command.tty:
@@ -191,8 +199,8 @@ class Executor:
             seconds = max(seconds, RECONNECT_SECONDS)
         return await container.open_shell(wrapped, seconds)
 
-    async def _release(self, shell: Shell, process: WrappedProcess) -> None:
-        if process.has_left_shell_idle:
+    async def _release(self, shell: Shell, driver: WrappedDriver) -> None:
+        if driver.has_left_shell_idle:
             self._shells.keep(shell)
         else:
             await shell.connection.aclose()

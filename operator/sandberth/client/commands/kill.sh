@@ -74,10 +74,10 @@ sb_has_ended() {
   [ $state = Z ]
 }
 
-# Succeeds if the command $1 is over, and not because of an earlier sb_kill. $2 is its wrapper, and $3 its stored output.
+# Succeeds if the command $1 is over, and not because of an earlier sb_kill. $2 is its wrapper.
 sb_has_ended_by_itself() {
   sb_has_ended $1 || return
-  [ -n "$3" ] && [ -e $3/ended ] && return
+  sb_is_noted ended && return
   sb_read_state $2
   [ $state != Z ] && [ $state != T ]
 }

@@ -7,10 +7,10 @@ sb_start_listener() {
   sb_sink=/dev/null
   [ "$sb_stdin" != frames ] || { sb_open_pipe || exit; sb_sink=/proc/self/fd/3; }
   # A background job gets /dev/null as its input, so the connection is passed to it as 5.
-  { (exec <&5 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&-; sb_listen) & } 5<&0 >$sb_sink
+  sb_spawn 5 1 sb_listen 5<&0 >$sb_sink
   sb_listener=$!
   if [ "$sb_stdin" = frames ]; then
-    (exec >/dev/null 3<&- 4>&- 7>&- 8>&- 9>&-; sb_send_pulses) &
+    (exec >/dev/null 2>&1 3<&- 4>&- 7>&- 8>&- 9>&-; sb_send_pulses) &
     sb_pulse=$!
   fi
   trap : $sb_signals
@@ -25,7 +25,7 @@ sb_listen() {
       # dd also fails if the command has closed its input. Only a killed dd may have left a part of the frame unread.
       bytes) dd bs=$sb_value count=1 iflag=fullblock || [ $? != 137 ] || break ;;
       end) exec >/dev/null ;;
-      done) [ -z "$sb_folder" ] || rm -rf $sb_folder; exit 0 ;;
+      done) sb_remove_stored_output; exit 0 ;;
       *) break ;;
     esac
   done
@@ -45,7 +45,6 @@ sb_awaits_input() {
 sb_kill_before_its_input_ends() {
   sb_find_own_pid
   while sb_kill $$ $((sb_mark * 1024)) "" $sb_own_pid; [ $? = $sb_denied ]; do sleep 5; done
-  [ -z "$sb_folder" ] || rm -rf $sb_folder
 }
 
 # The API server answers no ping while input waits to be read, so the client needs another sign of life.

@@ -3,7 +3,8 @@
 import re
 from typing import NamedTuple
 
-from sandberth.client.commands.process import OutOfMemory
+from sandberth.client.commands.connections import Chunk, Stream
+from sandberth.client.commands.state import OutOfMemory
 
 # The byte is rare in text, so the client seldom has to hold output back to check for a report.
 _SEPARATOR = b"\x1e"
@@ -93,3 +94,35 @@ class StreamReader:
         if start >= 0 and self._prefix.startswith(data[start:]):
             return start
         return len(data)
+
+
+class Reports:
+    """The reports on all streams of a command."""
+
+    def __init__(self, token: str, *, tty: bool) -> None:
+        streams: tuple[Stream, ...] = ("stdout",) if tty else ("stdout", "stderr")
+        self._readers = {stream: StreamReader(token) for stream in streams}
+
+    def feed(self, chunk: Chunk) -> bytes:
+        """Return the part of a chunk that the command printed."""
+        return self._readers[chunk.stream].feed(chunk.data)
+
+    @property
+    def start(self) -> Start | None:
+        """The start report, once it has arrived on any stream."""
+        for reader in self._readers.values():
+            if reader.start is not None:
+                return reader.start
+        return None
+
+    @property
+    def end(self) -> End | None:
+        """The end report, once it has arrived on all streams."""
+        ends = [reader.end for reader in self._readers.values()]
+        return None if None in ends else ends[0]
+
+    @property
+    def output_before_start(self) -> str:
+        """What the shell or the container runtime printed before the command started."""
+        output = b"".join(reader.before_start for reader in self._readers.values())
+        return output.decode("utf-8", "replace").strip()

@@ -11,14 +11,19 @@ END
   [ -n "$BASH_VERSION" ] && set +o posix && eval 'exec 3< <(:)' && set -o posix
 }
 
+# Starts a helper that reads the descriptor $1, writes to $2 and holds no other. The remaining arguments are its command.
+sb_spawn() {
+  (exec <&$1 >&$2 2>/dev/null 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&-; shift 2; "$@") &
+}
+
 # Gives the command pipes of its own, and starts a relay for each that copies it to the connection.
 sb_start_relays() {
   [ -n "$sb_cat" ] || return
   sb_open_pipe && command exec 6>/proc/self/fd/3 5<&3 && sb_open_pipe && command exec 4>/proc/self/fd/3 || return
   trap '' $sb_signals
-  "$sb_cat" <&3 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&- &
+  sb_spawn 3 1 exec "$sb_cat"
   sb_relays=$!
-  "$sb_cat" <&5 >&9 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&- &
+  sb_spawn 5 9 exec "$sb_cat"
   sb_relays="$sb_relays $!"
   trap : $sb_signals
 }
@@ -92,7 +97,7 @@ sb_explain_memory_kills() {
 sb_close_output() {
   exec 4>&- 6>&-
   for sb_relay in $sb_relays; do wait $sb_relay || exit; done
-  [ -z "$sb_folder" ] || sb_stop_storing
+  [ -z "$sb_keeper" ] || sb_stop_storing
 }
 
 sb_is_alive() {
@@ -114,9 +119,9 @@ sb_await_output() {
   done
   # The end report needs the pipes again. A relay may be just about to end, so each gets a successor.
   exec 4>/proc/self/fd/3 6>/proc/self/fd/5
-  (exec <&3 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&-; sb_relay_after $1) &
+  sb_spawn 3 1 sb_relay_after $1
   sb_relays=$!
-  (exec <&5 >&9 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&-; sb_relay_after $2) &
+  sb_spawn 5 9 sb_relay_after $2
   sb_relays="$sb_relays $!"
   for sb_relay; do sb_is_alive $sb_relay && sb_relays="$sb_relays $sb_relay"; done
   exec 3<&- 5<&-
@@ -136,12 +141,12 @@ sb_retire() {
   # The end of raw input does not show that the client has the end report.
   if [ -n "$sb_leftovers" ] && [ "$sb_stdin" != raw ]; then
     exec 3</proc/self/fd/4 5</proc/self/fd/6 4>&- 6>&- >/dev/null 7>&- 8>&- 9>&-
-    [ -z "$sb_folder" ] || sb_await_removal
+    [ -z "$sb_keeper" ] || sb_await_keeper
     kill -s KILL $sb_relays
     cat <&3 &
     cat <&5
   fi
-  exec 4>&- 6>&-
+  exec 2>/dev/null 4>&- 6>&-
   wait
   exit 0
 }
@@ -149,15 +154,13 @@ sb_retire() {
 # Runs the command in "$@". Returns only if the shell can run another one.
 sb_run() {
   sb_relays= sb_leftovers= sb_listener= sb_pulse= sb_senders= sb_storers= sb_tees=
-  # Sweep before a shell's first command, and before each one that stores its output.
-  [ -n "$sb_has_swept" ] && [ -z "$sb_folder" ] || sb_sweep
-  [ -z "$sb_folder" ] || sb_start_storing
+  [ -z "$sb_keeper" ] || sb_start_storing
   sb_start_relays || exec 4>&1 6>&9
   exec 3<&- 5<&-
   [ -z "$sb_user" ] || [ -n "$sb_own_uid" ] || sb_own_uid=$(id -u)
   # A listener is needed if input comes in frames, or if output is stored.
-  [ "$sb_stdin" != frames ] && [ -z "$sb_folder" ] || sb_start_listener
-  [ -z "$sb_folder" ] || echo $sb_listener $sb_senders $sb_storers >>$sb_folder/claim
+  [ "$sb_stdin" != frames ] && [ -z "$sb_keeper" ] || sb_start_listener
+  [ -z "$sb_keeper" ] || sb_claim_command
   sb_count_oom_kills
   sb_earlier_oom_kills=$sb_oom_kills
   sb_list_processes
@@ -173,7 +176,7 @@ sb_run() {
   sb_read_clock
   exec 3<&-
   [ -z "$sb_pulse" ] || sb_stop_pulse
-  [ -z "$sb_folder" ] || true >$sb_folder/ended
+  sb_note ended
 
   sb_explain_memory_kills
 
@@ -183,6 +186,7 @@ sb_run() {
     sb_report "end $sb_code $sb_clock next$sb_memory"
     sb_close_output
     [ -z "$sb_listener" ] || wait $sb_listener || exit
+    [ -z "$sb_keeper" ] || sb_await_keeper
     return
   fi
   sb_report "end $sb_code $sb_clock last$sb_memory"
@@ -205,17 +209,19 @@ sb_can_use() {
 }
 
 # Tells the client on both streams how the next command can run. $1 is a token, and $2 says whether input will be
-# streamed. The other arguments are those of sb_make_folder, if output is to be stored.
+# streamed. The other arguments are the places in which output may be stored.
 sb_prepare() {
-  sb_token=$1 sb_streaming=raw sb_folder=
+  sb_token=$1 sb_streaming=raw sb_keeper=
   [ -z "$2" ] || { sb_can_use cat sleep && dd iflag=fullblock count=0 </dev/null && sb_streaming=frames; }
   if [ $# -gt 2 ] && { [ -z "$2" ] || [ $sb_streaming = frames ]; }; then
     shift 2
-    sb_make_folder "$@"
+    sb_start_keeper "$@"
+    exec 3<&- 4>&- 5>&- 6>&-
   fi
-  for sb_stream in 1 9; do printf '%s %s %s %s\n' $sb_token $$ $sb_streaming "$sb_folder" >&$sb_stream; done
+  sb_read_clock
+  for sb_stream in 1 9; do echo $sb_token $$ $sb_streaming ${sb_keeper:-0} $sb_clock >&$sb_stream; done
 }
 
-sb_cat=$(command -v cat) sb_own_uid= sb_has_swept=
+sb_cat=$(command -v cat) sb_own_uid= sb_tee=
 sb_read_process /proc/$$
 sb_own_session=$sb_session

@@ -28,9 +28,9 @@ class Timer:
         self._grace_ends_at: float | None = None
         self._limits: set[asyncio.Timeout] = set()  # One for each read or write that is under way.
 
-    def start(self) -> None:
+    def start(self, elapsed_seconds: float = 0.0) -> None:
         if self.seconds is not None:
-            self._alarm = asyncio.get_running_loop().call_later(self.seconds, self._start_expiry)
+            self._alarm = asyncio.get_running_loop().call_later(self.seconds - elapsed_seconds, self._start_expiry)
 
     async def stop(self) -> None:
         if self._alarm is not None:
@@ -48,7 +48,7 @@ class Timer:
 
     def was_exceeded_by(self, run_seconds: float) -> bool:
         """Return whether a command that ended by itself had overrun its timeout, and merely beat the kill."""
-        return self.has_expired and run_seconds > (self.seconds or 0.0) + _CLOCK_STEP_SECONDS
+        return self.seconds is not None and run_seconds > self.seconds + _CLOCK_STEP_SECONDS
 
     async def error(self) -> ExecError | None:
         """Return the timeout's error, if any. Wait for a kill that is under way."""

@@ -39,12 +39,15 @@ DONE: Final = b"done\n"  # The client's short scripts print this on success.
 HAS_ENDED: Final = b"ended\n"  # The script for a timeout prints this if it finds nothing to do.
 WITHDRAWN: Final = 79  # A follower exits with this code if the command has not started, and now never will.
 PULSE_SECONDS = 10.0
+KEEP_SECONDS = 300  # How long stored output waits for a client that has lost its connection.
 _MIN_MARK_KIB = 2**40
 PROTECTED_MARK_KIB: Final = _MIN_MARK_KIB - 1  # `kill.sh` waits for such a process instead of killing it.
 # Input up to this size is part of the script. It fits into a pipe, and with escapes still into one argument of printf.
 _MAX_EMBEDDED_BYTES = 32_000
 _NEEDS_ESCAPE = re.compile(rb"[^\w \n.,:;=(){}/]")
-_PREPARATION = re.compile(rb" (?P<pid>\d{1,10}) (?P<input>frames|raw) (?P<folder>[\w./-]*)\n")
+_PREPARATION = re.compile(
+    rb" (?P<pid>\d{1,10}) (?P<input>frames|raw) (?P<keeper>\d{1,10}) (?P<uptime>\d{1,12}(?:\.\d\d)?)\n"
+)
 # wrapper.sh exits with these codes if it cannot switch to the requested user or working directory.
 _WRONG_USER = 77
 _WRONG_CWD = 78
@@ -68,6 +71,9 @@ _DETACH = """log=/proc/1/fd/1; [ -w $log ] || log=/dev/null
 exec </dev/null >>$log 2>&1
 setsid=$(command -v setsid) && exec "$setsid" "$setsid" "$@"
 "$@" &"""
+_RELEASE = """sb_remove_stored_output && [ "$sb_claim" = started ] || exit
+listener=${sb_notes%% *}
+read -r pid name state parent rest </proc/$listener/stat && [ $parent = $sb_wrapper ] && kill -s KILL $listener"""
 
 
 def _assignments(**values: object) -> str:
@@ -82,9 +88,10 @@ def _as_one_command(*parts: str) -> str:
 
 _WRAPPER = load_script("commands/wrapper.sh")
 _KILL_SETTINGS = _assignments(protected_mark=PROTECTED_MARK_KIB * 1024)
-_KILL = _KILL_SETTINGS + "\n" + load_script("commands/kill.sh")
+_NOTES = load_script("commands/notes.sh")
+_KILL = "\n".join((_KILL_SETTINGS, _NOTES, load_script("commands/kill.sh")))
 _STORE_SETTINGS = _assignments(
-    places=" ".join(storage.PLACES), max_stored_bytes=storage.MAX_STORED_BYTES, withdrawn=WITHDRAWN
+    keep_seconds=KEEP_SECONDS, max_stored_bytes=storage.MAX_STORED_BYTES, withdrawn=WITHDRAWN
 )
 # A new shell gets these once, before its first command.
 _DEFINITIONS = "\n".join(
@@ -105,7 +112,8 @@ class Preparation(NamedTuple):
 
     pid: int
     reads_frames: bool
-    folder: str  # Where the output is stored, or "".
+    keeper_pid: int  # The process that holds the stored output, or 0.
+    uptime_seconds: float
 
     @property
     def has_pid(self) -> bool:
@@ -114,7 +122,7 @@ class Preparation(NamedTuple):
 
     @property
     def stores_output(self) -> bool:
-        return bool(self.folder)
+        return self.keeper_pid != 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,9 +164,7 @@ class Wrapper:
 
     def preparation_script(self, *, is_first: bool) -> str:
         """Return the script to which a shell answers with a line on both streams, unless it is no longer usable."""
-        arguments = [self.token, _yes_if(self.streams_input)]
-        if self.places:
-            arguments += [self.command.cwd, *self.places]
+        arguments = [self.token, _yes_if(self.streams_input), *self.places]
         preamble = _DEFINITIONS if is_first else "sb_confirm"
         return _as_one_command(preamble, f"sb_prepare {shlex.join(arguments)}")
 
@@ -168,7 +174,10 @@ class Wrapper:
         if answer is None:
             return None
         return Preparation(
-            pid=int(answer["pid"]), reads_frames=answer["input"] == b"frames", folder=answer["folder"].decode()
+            pid=int(answer["pid"]),
+            reads_frames=answer["input"] == b"frames",
+            keeper_pid=int(answer["keeper"]),
+            uptime_seconds=float(answer["uptime"]),
         )
 
     def command_script(self, preparation: Preparation) -> str:
@@ -199,17 +208,27 @@ class Wrapper:
 
         For a timeout they get time to clean up, and nothing happens if the process `command_pid` has already ended.
         """
-        lines = [_SHORT_SCRIPT_PREAMBLE, _KILL]
+        lines = [_SHORT_SCRIPT_PREAMBLE, _KILL, self._store_variables(preparation)]
         wrapper_pid = preparation.pid
         if preparation.has_pid:  # Otherwise only the mark can identify the command.
             lines.append(_assignments(scope=scope))
         if command_pid:
-            has_ended = f"sb_has_ended_by_itself {command_pid} {wrapper_pid} {preparation.folder}"
+            has_ended = f"sb_has_ended_by_itself {command_pid} {wrapper_pid}"
             lines.append(f"{has_ended} && echo ended && exit")
         lines.append(f"sb_kill {wrapper_pid or 'none'} {self._mark_bytes} {_yes_if(is_timeout)} && echo done")
-        if preparation.stores_output:
-            lines.append(f"rm -rf {preparation.folder}")
         return "\n".join(lines)
+
+    def follow_script(self, preparation: Preparation, stdout_bytes: int, stderr_bytes: int) -> str:
+        """Return the script with which a new shell sends stored output, apart from the bytes that have arrived."""
+        return _as_one_command(self._store_variables(preparation), f"sb_follow {stdout_bytes} {stderr_bytes}")
+
+    def release_script(self, preparation: Preparation) -> str:
+        """Return a script that removes stored output, and ends a listener that has not noticed the lost connection."""
+        return "\n".join((_SHORT_SCRIPT_PREAMBLE, _NOTES, self._store_variables(preparation), _RELEASE))
+
+    def _store_variables(self, preparation: Preparation) -> str:
+        """Return the variables with which another shell finds the stored output."""
+        return _assignments(token=self.token, wrapper=preparation.pid, keeper=preparation.keeper_pid or "")
 
     def _input_mode(self, preparation: Preparation) -> str:
         if self.embeds_input:
@@ -254,20 +273,6 @@ def start_error(exit_code: int, message: str) -> ExecError:
     if exit_code == _WRONG_CWD:
         return CwdUnavailable(message)
     return ExecError(message)
-
-
-def follow_script(preparation: Preparation, stdout_bytes: int, stderr_bytes: int) -> str:
-    """Return the script with which a new shell sends stored output, apart from the bytes that have arrived."""
-    return _as_one_command(f"sb_follow {preparation.folder} {preparation.pid} {stdout_bytes} {stderr_bytes}")
-
-
-def release_script(preparation: Preparation) -> str:
-    """Return a script that removes stored output. It also ends a listener that has not noticed the lost connection."""
-    return f"""{_SHORT_SCRIPT_PREAMBLE}
-read -r listener rest <{preparation.folder}/claim
-rm -rf {preparation.folder}
-read -r pid name state parent rest </proc/$listener/stat && [ $parent = {preparation.pid} ] && kill -s KILL $listener
-echo done"""
 
 
 def probe_script() -> str:

@@ -2,7 +2,16 @@
 # sets the variables that describe the command. The prefix sb_ keeps them apart from the container's own.
 # This must work in dash, bash and BusyBox. With a terminal it is part of a URL, of which some proxies allow only 8 KiB.
 #
-# File descriptors: 1 and 9 lead to the connection's stdout and stderr, and 4 and 6 are those of the command.
+# The wrapper's file descriptors, in all of its files. dash has only these ten.
+#
+#   fd     ordinary command                       resumable command
+#   0      the connection's stdin                 the same
+#   1, 9   the connection's stdout and stderr     pipes to the two tees
+#   2      /dev/null                              a pipe to the keeper, which discards it and waits for its end
+#   3      the reading end of the newest pipe     the same
+#   4, 6   the command's stdout and stderr        the same, once they have served to set up the keeper and the tees
+#   5      temporary                              the same
+#   7, 8   closed                                 the connection's stdout and stderr
 
 sb_report() {
   for sb_stream in $sb_streams; do

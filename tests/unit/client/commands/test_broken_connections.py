@@ -2,8 +2,11 @@
 
 import asyncio
 import os
+import shutil
+import signal
 import sys
-import time
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -18,6 +21,7 @@ from tests.unit.client.local_node import local_sandbox
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc"), pytest.mark.slow]
 # A command announces that it has reached this point, and then waits until the test creates the file "go".
 GATE = "touch waiting; until [ -e go ]; do sleep 0.02; done"
+in_dash_only = pytest.mark.parametrize("node", [["dash"]], ids=["dash"], indirect=True)
 NUMBERS = "".join(f"{number}\n" for number in range(1, 300_001))
 
 
@@ -25,8 +29,6 @@ NUMBERS = "".join(f"{number}\n" for number in range(1, 300_001))
 def store(tmp_path_factory, monkeypatch):
     """The only folder in which commands may store their output."""
     folder = tmp_path_factory.mktemp("store")
-    definitions = wrapper._DEFINITIONS.replace(" ".join(storage.PLACES), str(folder))
-    monkeypatch.setattr(wrapper, "_DEFINITIONS", definitions)
     monkeypatch.setattr(storage, "PLACES", (str(folder),))
     return folder
 
@@ -72,8 +74,39 @@ def files_in(folder):
     return {file.name: file.read_text() for file in folder.iterdir()}
 
 
+def stored_files(store):
+    """Map the former name of each stored file to a descriptor that holds it."""
+    files = {}
+    for process in Path("/proc").glob("[0-9]*"):
+        for descriptor in (process / "fd" / number for number in "3456"):
+            with suppress(OSError):
+                target = descriptor.readlink()
+                if target.is_relative_to(store):
+                    files[target.name.removesuffix(" (deleted)")] = descriptor
+    return files
+
+
 def stored_bytes(store):
-    return sum(file.stat().st_size for file in store.glob("*/*"))
+    descriptors = stored_files(store)["notes"].parent
+    return sum((descriptors / number).stat().st_size for number in "456")
+
+
+async def until_removed(store):
+    assert list(store.iterdir()) == []
+    await until(lambda: not stored_files(store))
+
+
+@pytest.fixture
+def utilities(node, tmp_path_factory, prefer_utilities):
+    """A folder for scripts that replace the wrapper's utilities."""
+    folder = tmp_path_factory.mktemp("utilities")
+    prefer_utilities(folder)
+    return folder
+
+
+def install(file, script):
+    file.write_text(f"#!/bin/sh\n{script}\n")
+    file.chmod(0o755)
 
 
 @pytest.mark.usefixtures("quick_pings")
@@ -90,7 +123,7 @@ async def test_long_command_runs_once_and_returns_all_output_after_a_lost_connec
 
     assert (result.exit_code, result.stdout, result.stderr) == (3, NUMBERS * 2, NUMBERS)
     assert (tmp_path / "runs").read_text() == "ran\n"
-    assert list(store.iterdir()) == []
+    await until_removed(store)
 
 
 @pytest.mark.parametrize("refusal", [(500, ""), (403, "Forbidden")], ids=["no kubelet", "starting API server"])
@@ -116,7 +149,7 @@ async def test_long_command_runs_once_if_the_connection_breaks_as_it_is_sent(
     result = await sandbox.exec(sh("echo ran >>runs; cat"), stdin="input", timeout=None)
 
     assert (result.stdout, (tmp_path / "runs").read_text()) == ("input", "ran\n")
-    await until(lambda: not any(store.iterdir()))
+    await until_removed(store)
 
 
 async def test_command_that_arrives_late_does_not_run_once_it_was_sent_again(node, sandbox, tmp_path, monkeypatch):
@@ -186,7 +219,7 @@ async def test_resumed_command_is_still_killed_and_its_output_removed(node, sand
     with pytest.raises(errors[trigger]):
         await running
     assert not is_alive((tmp_path / "pid").read_text())
-    assert list(store.iterdir()) == []
+    await until_removed(store)
 
 
 async def test_background_process_of_a_resumed_command_keeps_running_and_printing(node, sandbox, tmp_path):
@@ -206,7 +239,7 @@ async def test_output_beyond_the_storage_limit_arrives_but_does_not_survive_a_lo
 ):
     script = f"head -c 12000000 /dev/zero >&2 & head -c 12000000 /dev/zero; wait; {GATE}"
     running = await run_until_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
-    await until(lambda: any(store.glob("*/full")))
+    await until(lambda: "full" in stored_files(store)["notes"].read_text())
     assert 16_000_000 < stored_bytes(store) <= storage.MAX_STORED_BYTES
     (tmp_path / "go").touch()
     result = await running
@@ -220,32 +253,142 @@ async def test_output_beyond_the_storage_limit_arrives_but_does_not_survive_a_lo
         await running
 
 
-@pytest.mark.parametrize("obstacle", ["no folder", "working folder", "removal"])
-async def test_long_command_runs_normally_if_its_output_cannot_be_stored(sandbox, store, obstacle):
-    if obstacle == "no folder":
-        store.rmdir()
-    script = f"rm -rf {store}/.s*; seq 300000" if obstacle == "removal" else f"ls -A {store}; seq 300000"
-    cwd = store if obstacle == "working folder" else None
+async def test_long_command_runs_normally_if_its_output_cannot_be_stored(sandbox, store):
+    store.rmdir()
 
-    result = await sandbox.exec(sh(script), timeout=None, cwd=cwd)
-
-    assert result.stdout == NUMBERS
+    assert (await sandbox.exec(["seq", "300000"], timeout=None)).stdout == NUMBERS
 
 
-async def test_later_command_removes_the_output_of_a_vanished_client_after_five_minutes(sandbox, store):
-    folders = {
-        "old": store / ".sandberth-output-99999999-a",
-        "recent": store / ".sandberth-output-99999999-b",
-        "running": store / f".sandberth-output-{os.getpid()}-c",
-    }
-    for kind, folder in folders.items():
-        folder.mkdir()
-        age_seconds = 0 if kind == "recent" else 400
-        os.utime(folder, (0, time.time() - age_seconds))
+async def test_long_command_runs_normally_if_its_keeper_is_killed(sandbox, store, tmp_path):
+    running = await run_until_the_gate(sandbox.exec(sh(f"{GATE}; seq 300000"), timeout=None), tmp_path)
 
-    await sandbox.exec(["true"])
+    keeper = stored_files(store)["notes"].parents[1]
+    os.kill(int(keeper.name), signal.SIGKILL)
+    (tmp_path / "go").touch()
 
-    assert [kind for kind, folder in folders.items() if folder.exists()] == ["recent", "running"]
+    assert (await running).stdout == NUMBERS
+
+
+async def test_resumable_command_finds_nothing_that_an_ordinary_one_does_not(sandbox, store):
+    (store / "file").write_text("needle\n")
+    searches = f"grep -ra needle {store}; grep -R needle {store}; find {store}; du {store}; ls /proc/self/fd"
+    command = sh(f"echo needle; sleep 0.1; {searches}")
+
+    assert await sandbox.exec(command, resumable=True) == await sandbox.exec(command, resumable=False)
+
+
+async def test_command_that_deletes_the_place_of_its_output_survives_a_lost_connection(node, sandbox, store, tmp_path):
+    running = await run_until_the_gate(sandbox.exec(sh(f"rm -r {store}; {GATE}; seq 300000"), timeout=None), tmp_path)
+
+    node.relay.disconnect()
+    (tmp_path / "go").touch()
+
+    assert (await running).stdout == NUMBERS
+
+
+@pytest.mark.parametrize("leftover", ["", "sleep 60 >/dev/null 2>&1 &"], ids=["alone", "background process"])
+async def test_output_of_a_vanished_client_is_kept_until_a_while_after_the_end(
+    node, sandbox, store, tmp_path, monkeypatch, *, leftover
+):
+    definitions = wrapper._DEFINITIONS.replace(f"keep_seconds={wrapper.KEEP_SECONDS}", "keep_seconds=0.1")
+    monkeypatch.setattr(wrapper, "_DEFINITIONS", definitions)
+    running = await run_until_the_gate(sandbox.exec(sh(f"{leftover} {GATE}"), timeout=None), tmp_path)
+
+    node.refused_execs = 1000
+    node.relay.disconnect()
+    await asyncio.sleep(0.3)
+    assert "notes" in stored_files(store)
+    (tmp_path / "go").touch()
+
+    await until_removed(store)
+    node.refused_execs = 0
+    with pytest.raises(ExecInterrupted, match="no result was stored"):
+        await running
+
+
+@in_dash_only
+async def test_output_beyond_the_storage_limit_arrives_through_a_tee_that_also_reads_its_file(sandbox, utilities):
+    install(utilities / "tee", f'exec {shutil.which("tee")} "$@" 7<"${{1:-/dev/null}}"')
+
+    result = await sandbox.exec(sh("head -c 20000000 /dev/zero"), timeout=30, resumable=True)
+
+    assert len(result.stdout_bytes) == 20_000_000
+
+
+@in_dash_only
+@pytest.mark.parametrize("has_gnutee", [False, True])
+async def test_tee_that_exits_after_a_short_read_is_not_used(sandbox, store, utilities, tmp_path, has_gnutee):
+    tee = f'{shutil.which("tee")} "$@"'
+    install(utilities / "tee", f"dd bs=8192 count=1 | {tee}")
+    install(utilities / "gnutee", f"exec {tee}" if has_gnutee else "exit 127")
+
+    running = await run_until_the_gate(sandbox.exec(sh(f"echo a; {GATE}; echo b"), timeout=None), tmp_path)
+    is_stored = bool(stored_files(store))
+    (tmp_path / "go").touch()
+
+    assert (await running).stdout == "a\nb\n"
+    assert is_stored == has_gnutee
+
+
+@in_dash_only
+async def test_client_backs_off_and_gives_up_if_every_new_connection_is_cut(node, sandbox, tmp_path, monkeypatch):
+    def cut_followers(data):
+        if b"\nsb_follow " in data:
+            node.relay.disconnect()
+            return False
+        return True
+
+    monkeypatch.setattr(resuming, "RECONNECT_SECONDS", 2.0)
+    running = await run_until_the_gate(sandbox.exec(sh(GATE), timeout=20, resumable=True), tmp_path)
+    node.before_input = cut_followers
+    node.relay.disconnect()
+
+    with pytest.raises(ExecInterrupted, match=r"could not get back.*it was killed"):
+        await running
+    assert len(node.streams) < 10
+
+
+@in_dash_only
+@pytest.mark.parametrize(("step", "stable_seconds"), [("echo", 60), (":", 0.1)], ids=["output", "stable connection"])
+async def test_progress_restarts_the_time_for_reconnecting(
+    node, sandbox, tmp_path, monkeypatch, *, step, stable_seconds
+):
+    monkeypatch.setattr(resuming, "RECONNECT_SECONDS", 3.0)
+    monkeypatch.setattr(resuming, "_MIN_STABLE_SECONDS", stable_seconds)
+    script = f"touch waiting; until [ -e go ]; do {step}; sleep 0.1; done"
+    running = await run_until_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
+
+    node.relay.disconnect()
+    await asyncio.sleep(3.5)
+    node.relay.disconnect()
+    (tmp_path / "go").touch()
+
+    assert (await running).exit_code == 0
+
+
+@in_dash_only
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_timeout_counts_from_the_start_even_if_its_report_was_lost(node, sandbox, tmp_path, has_ended):
+    def cut_and_refuse(data):
+        if b"touch waiting" in data:
+            node.refused_execs = 1000
+            node.relay.disconnect()
+        return True
+
+    node.before_input = cut_and_refuse
+    call = sandbox.exec(sh(f"{GATE}; sleep {0 if has_ended else 2.5}; touch finished"), timeout=3, resumable=True)
+    running = await run_until_the_gate(call, tmp_path)
+    await asyncio.sleep(3.1)
+    if has_ended:
+        (tmp_path / "go").touch()
+        await until((tmp_path / "finished").exists)
+    node.refused_execs = 0
+    await until(lambda: len(node.streams) > 1)
+    (tmp_path / "go").touch()
+
+    with pytest.raises(ExecTimeout):
+        await running
+    assert (tmp_path / "finished").exists() == has_ended
 
 
 @pytest.mark.parametrize("resumable", [False, True])

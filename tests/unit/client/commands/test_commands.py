@@ -226,6 +226,17 @@ async def test_exec_in_an_image_without_a_shell_can_run_commands_but_cannot_kill
             await sandbox.files.read("/etc/passwd")
 
 
+@pytest.mark.parametrize("shell", [["sh"], None], ids=["wrapped", "without a shell"])
+async def test_write_after_close_stdin_raises_and_leaves_the_result_intact(tmp_path, shell):
+    async with local_sandbox(LocalNode(shell, tmp_path)) as sandbox, sandbox.process(["cat"], stdin=True) as process:
+        await process.close_stdin()
+
+        with pytest.raises(ExecError, match="no more input after close_stdin"):
+            await process.write("late")
+
+        assert await process.wait() == 0
+
+
 async def test_missing_shell_is_forgotten_with_its_pod(tmp_path):
     node = LocalNode(None, tmp_path)
     async with local_sandbox(node) as sandbox:
