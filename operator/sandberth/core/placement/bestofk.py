@@ -23,7 +23,13 @@ from sandberth.core.nodes.images import Presence
 from sandberth.core.placement.candidates import MAX_NODES_SEARCHED, Candidates
 from sandberth.core.placement.choice import MAX_RECORDED_CANDIDATES, ImageChoice, NodeChoice
 from sandberth.core.placement.fleet import Node
-from sandberth.core.placement.lastresorts import if_busy, last_resort_messages, last_resorts, may_become_busy
+from sandberth.core.placement.lastresorts import (
+    BUSY_CPU_SHARE,
+    if_busy,
+    last_resort_messages,
+    last_resorts,
+    likely_cpu_share,
+)
 from sandberth.core.placement.locality import prefer_image
 from sandberth.core.placement.request import Request
 from sandberth.core.placement.sampling import Sampler
@@ -112,8 +118,17 @@ def _sample(candidates: Candidates, request: Request) -> list[Node]:
     k = request.parameters.sample_size
     if k is None or len(best_nodes) <= k:
         return best_nodes
-    # A search through all nodes uses up a whole deck, so the next one would begin with the same nodes again.
-    return request.rng.sample(best_nodes, k)
+    return _sample_of_last_resorts(best_nodes, k, request)
+
+
+def _sample_of_last_resorts(nodes: list[Node], k: int, request: Request) -> list[Node]:
+    # The first K would not do: a search through all nodes uses up a whole deck, so the next begins with the same ones.
+    sample = request.rng.sample(nodes, k)
+    if k == 1 or not request.parameters.projected_usage:
+        return sample
+    # If all are busy, any further usage slows Sandboxes down, so the least busy one must not be missed.
+    least_busy = min(nodes, key=lambda node: likely_cpu_share(node, request))
+    return sample if least_busy in sample else [*sample[1:], least_busy]
 
 
 def _best_nodes(nodes_by_rank: dict[_Rank, list[Node]], request: Request) -> list[Node]:
@@ -124,7 +139,7 @@ def _best_nodes(nodes_by_rank: dict[_Rank, list[Node]], request: Request) -> lis
         return best
     busy_rank = best_rank._replace(last_resorts=if_busy(best_rank.last_resorts))
     busy = nodes_by_rank.get(busy_rank, [])
-    if len(busy) > len(best) and all(may_become_busy(node, request) for node in best):
+    if len(busy) > len(best) and all(likely_cpu_share(node, request) >= BUSY_CPU_SHARE for node in best):
         return best + busy
     return best
 

@@ -13,7 +13,7 @@ from sandberth.core.nodes.disks import MAX_OVERESTIMATE, usable_disk_bytes
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.request import Request
 
-BUSY_CPU_PERCENT = 90
+BUSY_CPU_SHARE = 0.9
 
 
 def _full_memory(node: Node, request: Request) -> str | None:
@@ -53,18 +53,15 @@ def _busy_cpu(node: Node, request: Request) -> str | None:
     else:
         used = measured_cpu(node.account, request.now_s)
         own = 0
-    if not _is_busy_at(node, used) and used + own <= node.facts.allocatable.cpu_millicores:
+    allocatable = node.facts.allocatable.cpu_millicores
+    if used / allocatable < BUSY_CPU_SHARE and used + own <= allocatable:
         return None
     return "nearly all of its CPU would be in use, and no node with more idle CPU was eligible"
 
 
-def may_become_busy(node: Node, request: Request) -> bool:
-    """Return whether a node will be busy if its unknown Sandboxes use their whole CPU."""
-    return _is_busy_at(node, expected_usage(node.account, CPU, request.now_s).likely)
-
-
-def _is_busy_at(node: Node, used_cpu: int) -> bool:
-    return used_cpu * 100 >= BUSY_CPU_PERCENT * node.facts.allocatable.cpu_millicores
+def likely_cpu_share(node: Node, request: Request) -> float:
+    """Return how busy a node will be if its unknown Sandboxes use their whole CPU."""
+    return expected_usage(node.account, CPU, request.now_s).likely / node.facts.allocatable.cpu_millicores
 
 
 # The worst comes first. If a rule applies, it returns a message for the Sandbox's status.

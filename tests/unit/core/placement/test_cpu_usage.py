@@ -204,3 +204,12 @@ def test_first_burst_of_a_new_kind_does_not_pile_onto_the_only_node_that_is_not_
 
 def test_first_burst_does_not_spill_past_a_target_load():
     assert Cluster("abc", replace(INSTALLED, target_load_percent=75)).start(AGENT, 48) == {"a": 48}
+
+
+def test_build_that_would_saturate_any_node_goes_to_the_least_busy_of_all():
+    cluster = Cluster("abcdefghijklmnopqrst")
+    cluster.teach(BUILD, uses=4_000)
+    cluster.background = dict.fromkeys(cluster.background, 14_000) | {"k": 12_500, "m": 13_000}
+    cluster.report()
+
+    assert cluster.start(BUILD, 2) == {"k": 1, "m": 1}
