@@ -22,7 +22,8 @@ from sandberth.core.placement.sampling import Sampler
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, some_requirements
 from tests.placing import place
 
-SEEDS = range(int(os.environ.get("SANDBERTH_HERDS", "30")))
+SEED_COUNT = int(os.environ.get("SANDBERTH_HERDS", "30"))
+SEEDS = [pytest.param(seed, marks=[] if seed % 5 == 0 else [pytest.mark.slow]) for seed in range(SEED_COUNT)]
 IMAGE_BYTES = 12 * 10**8
 
 

@@ -15,9 +15,11 @@ from sandberth.core.accounting.learning import Estimate
 from sandberth.core.accounting.profiles import Resource
 
 
-def expected_usage(account: Account, resource: Resource, now_s: float) -> Estimate:
+def expected_usage(account: Account, resource: Resource, now_s: float, *, guess_background: bool = True) -> Estimate:
+    """A node without a measurement gets the others' mean background, or it would seem emptier and draw a burst."""
     if now_s > account.measurement.counts_until_s:
-        return _without_measurement(account, resource)
+        background_share = account.usage[resource].learned.mean_background if guess_background else 0.0
+        return _without_measurement(account, resource, background_share)
     estimate = account.usage[resource].estimate()
     if not account.reported_only:
         return estimate
@@ -40,17 +42,15 @@ def _of_sandboxes_without_pod(account: Account, resource: Resource) -> int:
     return used
 
 
-def _without_measurement(account: Account, resource: Resource) -> Estimate:
-    """Its background is likely to be that of the measured nodes. If it seemed emptier, it would draw a burst."""
+def _without_measurement(account: Account, resource: Resource, background_share: float) -> Estimate:
     sums = account.usage[resource]
     counts = [(profile, len(figures)) for profile, figures in sums.young.items()]
     counts += sums.settled.items()
     sandbox_sizes = sum([count * resource.amount(profile) for profile, count in counts])
     # Other Pods count with their requests, but only in `high` unless those are reserved.
     high = resource.amount(account.reconciled) - resource.amount(account.score.warm) - sandbox_sizes
-    background = round(sums.learned.mean_background * resource.amount(account.allocatable))
-    low = high if resource.is_reserved else 0
-    likely = max(low, background)
+    background = round(background_share * resource.amount(account.allocatable))
+    low = likely = max(high, background) if resource.is_reserved else background
     for profile, count in counts:
         expected = sums.learned.expected(profile)
         low += count * expected.low

@@ -20,7 +20,7 @@ def _full_memory(node: Node, request: Request) -> str | None:
     if request.parameters.mode is AccountingMode.METRICS:
         return None
     own = node.account.usage[MEMORY].learned.expected(request.requirements.profile)
-    used = expected_usage(node.account, MEMORY, request.now_s).low + own.low
+    used = expected_usage(node.account, MEMORY, request.now_s, guess_background=False).low + own.low
     if used <= node.facts.allocatable.memory_bytes:
         return None
     return "its reported memory use leaves no room, and no node with more unused memory was eligible"
@@ -48,7 +48,7 @@ def _busy_cpu(node: Node, request: Request) -> str | None:
     if request.parameters.mode is AccountingMode.METRICS:
         return None
     if request.parameters.projected_usage:
-        used = expected_usage(node.account, CPU, request.now_s).low
+        used = expected_usage(node.account, CPU, request.now_s, guess_background=False).low
         own = node.account.usage[CPU].learned.expected(request.requirements.profile).low
     else:
         used = measured_cpu(node.account, request.now_s)

@@ -57,23 +57,31 @@ def terms_of(node: Node, request: Request, accounted_cpu: int, memory: float, ex
     usage = request.fleet.ledger.usage
     sizes = accounted_cpu + extra_sandboxes * requirements.scored_cpu
     if not parameters.projected_usage or not usage.has_measurements:
-        return Terms(_cpu_term(node, request, sizes, measured_cpu(node.account, request.now_s)), memory, 0.0)
+        return Terms(_cpu_term(node, request, sizes, _unprojected_cpu(node, request)), memory, 0.0)
 
     on_node = expected_usage(node.account, CPU, request.now_s)
     if requirements.warm:  # A pool's Pods add no usage, so a usage term would send them all to one node.
         return Terms(_cpu_term(node, request, sizes, on_node.likely), memory, 0.0)
     own = usage.learned[CPU].expected(requirements.profile)
-    cpu = _cpu_term(node, request, sizes, on_node.likely + extra_sandboxes * own.likely)
+    certainty = max(_MIN_CERTAINTY, own.low / own.likely) if own.likely else 1.0
+    # A burst of young Sandboxes must not drown out the memory term just because they might use their whole CPU.
+    guess_weight = certainty**2
+    own_used = own.low + guess_weight * (own.likely - own.low)
+    used = on_node.low + guess_weight * (on_node.likely - on_node.low) + extra_sandboxes * own_used
+    # Before they have shown any usage, the CPU term has only the guess to go by.
+    cpu = _cpu_term(node, request, sizes, used if own.low else on_node.likely + extra_sandboxes * own.likely)
     if not parameters.alpha_percent or parameters.mode is AccountingMode.METRICS:
         return Terms(cpu, memory, 0.0)
-
-    # A burst of unknown Sandboxes must not drown out the memory term just because they might use their whole CPU.
-    certainty = max(_MIN_CERTAINTY, own.low / own.likely) if own.likely else 1.0
-    added = 1 + extra_sandboxes
-    shown = on_node.low + added * own.low
-    guessed = on_node.likely + added * own.likely - shown
-    used_share = (shown + certainty * guessed) / node.facts.allocatable.cpu_millicores
+    used_share = (used + own_used) / node.facts.allocatable.cpu_millicores
     return Terms(cpu, memory, certainty * _usage_term(cpu, memory, used_share))
+
+
+def _unprojected_cpu(node: Node, request: Request) -> float:
+    """A node without a measurement gets the others' mean background, as it does with projected usage."""
+    is_measured = request.now_s <= node.account.measurement.counts_until_s
+    if is_measured or request.parameters.mode is AccountingMode.METRICS:
+        return measured_cpu(node.account, request.now_s)
+    return node.account.usage[CPU].learned.mean_background * node.facts.allocatable.cpu_millicores
 
 
 def _cpu_term(node: Node, request: Request, accounted_cpu: float, used_cpu: float) -> float:

@@ -59,9 +59,7 @@ def prefer_image(
         if not with_image:
             continue
         challenger = with_image[0]
-        # The best node may have won by the others' penalties, and the image's margin must not come on top of those.
-        beats_penalized = all(challenger.load < each.score for each in scored if each.penalty)
-        if beats_penalized and _discounted_load(challenger, search, request) < best.load:
+        if _wins(challenger, scored, search, request):
             presence = index.presence(challenger.node.facts.name, search.image, request.now_s)
             found_nodes = {each.node for each in with_image}
             compared = with_image + [each for each in scored if each.node not in found_nodes]
@@ -85,11 +83,16 @@ def _find_nodes(search: Search, best: ScoredNode, candidates: Candidates, reques
             yield node
 
 
-def _discounted_load(scored: ScoredNode, search: Search, request: Request) -> float:
-    """Return a node's load without the part that the image is worth."""
-    sandboxes = _TOLERANCE * search.extra_sandboxes
-    max_share = _TOLERANCE * MAX_SHARE_OF_A_NODE
-    return load_with(scored, request, sandboxes=-sandboxes, max_share=max_share)
+def _wins(challenger: ScoredNode, scored: list[ScoredNode], search: Search, request: Request) -> bool:
+    """Return whether the image is worth a node's extra load, compared with the best of `scored`."""
+    # Penalties give some nodes a lead too, and the two together must not concentrate a burst.
+    if any(each.penalty and each.score <= challenger.load for each in scored):
+        return False
+    is_less_suspect = any(challenger.severity < each.severity for each in scored)
+    factor = _TOLERANCE / 2 if is_less_suspect else _TOLERANCE
+    sandboxes = factor * search.extra_sandboxes
+    discounted = load_with(challenger, request, sandboxes=-sandboxes, max_share=factor * MAX_SHARE_OF_A_NODE)
+    return discounted < scored[0].load
 
 
 def searches(index: Images, images: tuple[str, ...], node_name: str, now_s: float) -> Iterator[Search]:

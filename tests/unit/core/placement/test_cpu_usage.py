@@ -185,10 +185,11 @@ def test_node_that_reports_first_after_a_burst_does_not_draw_the_next_one(has_fi
     assert max(cluster.start(AGENT, 100).values()) <= 11
 
 
-def test_node_without_a_measurement_does_not_seem_to_lack_the_others_background_load():
-    cluster = Cluster("abcd")
+@pytest.mark.parametrize(("projected_usage", "seconds"), [(True, 60), (True, 0), (False, 60)])
+def test_node_without_a_measurement_does_not_seem_to_lack_the_others_background_load(projected_usage, seconds):
+    cluster = Cluster("abcd", replace(INSTALLED, projected_usage=projected_usage))
     cluster.background = dict.fromkeys("abcd", 8_000)
-    cluster.teach(AGENT, uses=100)
+    cluster.teach(AGENT, uses=100, seconds=seconds)
     cluster.fleet.observe_node(replace(cluster.fleet.by_name("a").facts, name="new", uid="new"))
 
     assert "new" not in cluster.start(AGENT, 24)
