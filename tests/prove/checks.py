@@ -210,11 +210,16 @@ def ledger_state(ledger: Ledger) -> Any:
     }
 
 
+# A reference to what all accounts share, and a cache that reading fills.
+_NOT_STATE = ("learned", "_cached", "_cached_version")
+
+
 def _plain(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: _plain(item) for key, item in value.items()}
-    if isinstance(value, set):
-        return set(value)
+    if isinstance(value, set | list):
+        return value.copy()
     if hasattr(value, "__dataclass_fields__") and not isinstance(value, Resources):
-        return {field.name: _plain(getattr(value, field.name)) for field in fields(value)}
+        names = [field.name for field in fields(value) if field.name not in _NOT_STATE]
+        return {name: _plain(getattr(value, name)) for name in names}
     return value

@@ -5,7 +5,8 @@ import pytest
 from sandberth.core.accounting.account import MAX_TOMBSTONES, Account, Allocation, AllocationState
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import expected_cpu
+from sandberth.core.accounting.profiles import CPU
+from sandberth.core.accounting.usage import expected_usage, measured_cpu
 from sandberth.core.nodes.report import Freshness
 from sandberth.core.resources import ZERO, Requests, Resources
 from tests.builders import GIB, NOW_S, a_pod, a_report, a_size, some_requests
@@ -84,16 +85,16 @@ def test_reading_the_load_of_a_node_does_not_modify_the_ledger(ledger: Ledger, a
 
 
 def test_reported_usage_counts_only_while_the_report_is_fresh(ledger: Ledger, account: Account) -> None:
-    assert expected_cpu(account, NOW_S) == 0
+    assert measured_cpu(account, NOW_S) == 0
     ledger.accept_report(a_report(NODE, used=a_size(800)), NOW_S)
 
-    assert [expected_cpu(account, NOW_S + age) for age in (0, 600, 600.1)] == [800, 800, 0]
+    assert [measured_cpu(account, NOW_S + age) for age in (0, 600, 600.1)] == [800, 800, 0]
 
 
 def test_node_cpu_usage_is_zero_if_the_report_contains_no_usage(ledger: Ledger, account: Account) -> None:
     ledger.accept_report(a_report(NODE, used=None), NOW_S)
 
-    assert expected_cpu(account, NOW_S) == 0
+    assert measured_cpu(account, NOW_S) == 0
 
 
 def test_report_age_and_freshness_count_from_when_the_operator_first_saw_the_report(
@@ -202,4 +203,4 @@ def test_newly_added_node_has_no_report_and_no_usage() -> None:
 
     assert account.report_expired(-1e12)
     assert account.report_age_seconds(NOW_S) is None
-    assert expected_cpu(account, NOW_S, 1.0) == 0
+    assert expected_usage(account, CPU, NOW_S).likely == 0
