@@ -63,16 +63,17 @@ def terms_of(node: Node, request: Request, accounted_cpu: int, memory: float, ex
     if requirements.warm:  # A pool's Pods add no usage, so a usage term would send them all to one node.
         return Terms(_cpu_term(node, request, sizes, on_node.likely), memory, 0.0)
     own = usage.learned[CPU].expected(requirements.profile)
-    certainty = max(_MIN_CERTAINTY, own.low / own.likely) if own.likely else 1.0
-    # A burst of young Sandboxes must not drown out the memory term just because they might use their whole CPU.
-    guess_weight = certainty**2
-    own_used = own.low + guess_weight * (own.likely - own.low)
-    used = on_node.low + guess_weight * (on_node.likely - on_node.low) + extra_sandboxes * own_used
-    # Before they have shown any usage, the CPU term has only the guess to go by.
-    cpu = _cpu_term(node, request, sizes, used if own.low else on_node.likely + extra_sandboxes * own.likely)
+    shown = on_node.low + extra_sandboxes * own.low
+    likely = on_node.likely + extra_sandboxes * own.likely
+    # Until similar Sandboxes have shown any usage, there is only the guess that they use their whole CPU.
+    cpu = _cpu_term(node, request, sizes, shown if own.low else likely)
     if not parameters.alpha_percent or parameters.mode is AccountingMode.METRICS:
         return Terms(cpu, memory, 0.0)
-    used_share = (used + own_used) / node.facts.allocatable.cpu_millicores
+
+    certainty = max(_MIN_CERTAINTY, own.low / own.likely) if own.likely else 1.0
+    # In a burst of young Sandboxes, that guess must not drown out the memory term.
+    used = own.low + (likely if own.low == own.likely else shown)
+    used_share = used / node.facts.allocatable.cpu_millicores
     return Terms(cpu, memory, certainty * _usage_term(cpu, memory, used_share))
 
 

@@ -1,7 +1,7 @@
 """Builds the table rows that describe each node, and measures how evenly the nodes are loaded."""
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.control.nodes.capacities import schedulable_reason
@@ -55,6 +55,8 @@ class NodeRow:
 
 
 def rows_of(snapshot: ClusterSnapshot, requirements: Requirements) -> list[NodeRow]:
+    """Score the nodes for a Sandbox in the user's namespace, because its expected usage depends on that."""
+    requirements = replace(requirements, namespace=snapshot.own_namespace)
     candidates, rejected = rank_all(snapshot.state.request(requirements))
     scores = {candidate.node.facts.uid: candidate.score for candidate in candidates}
     reasons = {node.facts.uid: why for why, nodes in rejected.items() for node in nodes}
