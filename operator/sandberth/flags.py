@@ -120,7 +120,7 @@ class Flags(BaseModel):
     )
     # Measured usage cannot exceed 100 %, so a higher ceiling would never close a node for long.
     best_of_k_cpu_ceiling: Percent = Field(
-        0, ge=0, le=100, description="CPU usage in percent at which an overcommitted node takes no more; 0 is off"
+        0, ge=0, le=100, description="expected CPU usage in percent up to which a node is overcommitted; 0 is off"
     )
 
     @property

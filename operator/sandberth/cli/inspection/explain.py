@@ -200,7 +200,7 @@ def _print_record(record: "Decision | None", *, waits: bool, has_attempts: bool 
     if waits and Rejection.EXCLUDED in record.rejected:
         typer.echo("  only the operator knows which nodes rejected it; the list below does not exclude them")
     if waits and any(why in record.rejected for why in (Rejection.CPU_CEILING, Rejection.MEMORY_CEILING)):
-        typer.echo("  only the operator remembers what earlier Sandboxes used; the list below knows the running ones")
+        typer.echo("  the operator also remembers what ended Sandboxes used, so the estimates below can differ")
     if waits and Rejection.KEPT in record.rejected:
         typer.echo("  only the operator knows which nodes are kept; the list below does not exclude them")
 

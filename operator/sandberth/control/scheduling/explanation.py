@@ -124,7 +124,7 @@ def no_node_message(choice: NodeChoice, node_count: int, requirements: Requireme
     for ceiling in CEILINGS:
         if ceiling.rejection in choice.rejected:
             name = ceiling.resource.name
-            message += f"; the {name} in use must fall below {ceiling.flag}, counting what young Sandboxes may yet use"
+            message += f"; with it, the expected {name} usage would exceed {ceiling.flag}"
     missing = []
     for why, _ in counts:
         if why == Rejection.OPERATING_SYSTEM:

@@ -122,12 +122,13 @@ def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> 
     return max(nominal, requested, key=lambda lack: lack.amount)
 
 
-def _ceiling(ceiling: Ceiling, node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
+def _ceiling(ceiling: Ceiling, node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
     account = node.account
     resource = ceiling.resource
     formats = _CORES if resource is CPU else _BYTES
     total = resource.amount(node.facts.allocatable)
     used = expected_usage(account, resource, account.last_report.seen_at_s).high
+    own = account.usage[resource].learned.expected(requirements.profile).high
     percent = ceiling.percent(parameters)
     limit = total * percent // 100
     sandboxes = [each for each in account.allocations.values() if each.attempt_id]
@@ -137,12 +138,13 @@ def _ceiling(ceiling: Ceiling, node: Node, _requirements: Requirements, paramete
     def text(formatted: Callable[[int], str]) -> str:
         usage = f"would use {formatted(used)} of {resource.name}"
         if young:
-            usage += f", with {formatted(young)} {verb} by young Sandboxes"
-        return f"{usage}; its ceiling of {formatted(limit)} leaves no room"
+            usage += f", with {formatted(young)} {verb} by Sandboxes in their first minute"
+        return f"{usage}; its ceiling of {formatted(limit)} leaves no room for {formatted(own)} more"
 
     rounded_text = text(lambda amount: formats.rounded(amount, total))
     change = "raise" if percent < 100 else "turn off"
-    remedy = f"wait for the use to fall, add a node, or {change} the flag {ceiling.flag}"
+    awaited = "new Sandboxes to show their usage" if young else "the usage to fall"
+    remedy = f"wait for {awaited}, add a node, or {change} the flag {ceiling.flag}"
     return Lack(used - limit, text(formats.exact), rounded_text=rounded_text, remedy=remedy)
 
 
