@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -26,7 +27,7 @@ SANDBOX = sized("1", "1Gi", {}, "team")
 
 @pytest.fixture
 def snapshot() -> ClusterSnapshot:
-    client: Any = None
+    client: Any = SimpleNamespace(access=SimpleNamespace(namespace="team"))
     made = ClusterSnapshot(client)
     made.state.now_s = lambda: NOW_S
     made.state.wall_s = lambda: WALL_S
