@@ -29,7 +29,10 @@ def _candidate(node_group: NodeGroup, name: str) -> Object:
 
 
 @pytest.mark.main_path
-def test_node_score_includes_the_reported_allocation_and_usage(node_group: NodeGroup, reporter: ManualReporter) -> None:
+def test_node_score_includes_the_reported_allocation_and_usage(
+    node_group: NodeGroup, reporter: ManualReporter, flags: Flags
+) -> None:
+    flags(best_of_k_projected_usage="false")  # The score then has no usage term.
     node = node_group.add_node()
     reporter.report(node, 1, 1, "2", used={"cpu": "3", "memory": "1Gi"}, pods=2)
 
@@ -152,8 +155,9 @@ def test_node_without_a_fresh_report_is_spared_only_while_the_other_is_lightly_l
 
 
 def test_stale_allocation_is_left_out_of_the_score_until_a_new_one_arrives(
-    node_group: NodeGroup, reporter: ManualReporter, objects: Objects
+    node_group: NodeGroup, reporter: ManualReporter, objects: Objects, flags: Flags
 ) -> None:
+    flags(best_of_k_projected_usage="false")  # The score then has no usage term.
     node = node_group.add_node()
     reporter.report(node, 1, 1, "2", used={"cpu": "4", "memory": "1Gi"}, intervalSeconds=0.1)
 

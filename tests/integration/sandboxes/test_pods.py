@@ -72,7 +72,8 @@ def test_secure_defaults_fill_in_only_the_fields_that_a_pod_template_omits(node_
     spec = node_group.pod("box")["spec"]
     assert spec["automountServiceAccountToken"] is True
     assert spec["restartPolicy"] == "Always"
-    assert spec["securityContext"] == {"seccompProfile": {"type": "Unconfined"}, "fsGroup": 5}
+    low_ports = [names.LOW_PORTS_SYSCTL]  # It comes with privilege escalation.
+    assert spec["securityContext"] == {"seccompProfile": {"type": "Unconfined"}, "fsGroup": 5, "sysctls": low_ports}
     restricted = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
     assert spec["containers"][0]["securityContext"] == {
         **own,

@@ -67,11 +67,11 @@ def placed_message(
         parts.append("it is a spare node, because none of the nodes that the target load needs could serve")
     if choice.fallback and not chosen.guesses:
         parts.append("it has no fresh report")
+    parts.extend(_guess_messages(chosen, choice))
     if left_to_scheduler:
         parts.append(f"bound by kube-scheduler: {', '.join(left_to_scheduler)}")
     if not choice.preferred:
         parts.extend(choice.last_resorts)
-    parts.extend(_guess_messages(chosen, choice))
     if ignored:
         parts.append(f"not scored: {', '.join(ignored)}")
     return "; ".join(parts)

@@ -20,7 +20,7 @@ class Usage:
 
     def __init__(self) -> None:
         self.learned = {resource: LearnedUsage(resource) for resource in RESOURCES}
-        self.has_measurements = False
+        self.measured_nodes: set[str] = set()  # Their UIDs.
         self.fresh_until_s = -inf  # After this time no node has a fresh measurement.
 
     def new_sums(self) -> dict[Resource, UsageSums]:
@@ -29,6 +29,9 @@ class Usage:
     def forget_node(self, node_uid: str) -> None:
         for learned in self.learned.values():
             learned.forget_node(node_uid)
+        self.measured_nodes.discard(node_uid)
+        if not self.measured_nodes:
+            self.fresh_until_s = -inf
 
     def measure(self, account: Account, report: Report, now_s: float) -> None:
         if report.used is None:
@@ -36,7 +39,7 @@ class Usage:
             return
         fresh_until_s = now_s + report.usage_expires_after_seconds
         counts_until_s = max(fresh_until_s, now_s + MEASUREMENT_TTL_SECONDS)
-        self.has_measurements = True
+        self.measured_nodes.add(account.node_uid)
         self.fresh_until_s = max(self.fresh_until_s, fresh_until_s)
         account.measurement = Measurement(report.used, fresh_until_s, counts_until_s)
 

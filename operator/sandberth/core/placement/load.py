@@ -56,7 +56,7 @@ def terms_of(node: Node, request: Request, accounted_cpu: int, memory: float, ex
     parameters = request.parameters
     usage = request.fleet.ledger.usage
     sizes = accounted_cpu + extra_sandboxes * requirements.scored_cpu
-    if not parameters.projected_usage or not usage.has_measurements:
+    if not parameters.projected_usage or not usage.measured_nodes:
         return Terms(_cpu_term(node, request, sizes, _unprojected_cpu(node, request)), memory, 0.0)
 
     on_node = expected_usage(node.account, CPU, request.now_s)

@@ -86,3 +86,12 @@ def test_single_silent_node_gets_nothing_of_a_burst_of_ten_per_node(memory_gib):
     sandbox = some_requirements(1_000, 1, requests=Requests(250, 1, memory_burst_bytes=8 * GIB))
 
     assert "a" not in fill(fleet, sandbox, SCORED, max_sandboxes=100)
+
+
+def test_node_lacks_no_measurement_once_the_only_measured_one_is_gone():
+    fleet = fleet_of("a", "measured")
+    report(fleet, "measured")
+
+    fleet.forget_node("uid-of-measured")
+
+    assert best(fleet).guesses == ()
