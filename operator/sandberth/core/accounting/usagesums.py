@@ -71,9 +71,10 @@ class UsageSums:
         low = likely = high = used
         for profile, figures in self.young.items():
             expected = self.learned.expected(profile)
-            low += _growth(figures, expected.low)
-            likely += _growth(figures, expected.likely)
-            high += _growth(figures, expected.high)
+            growth = _growth(figures, expected.likely)
+            likely += growth
+            low += growth if expected.low == expected.likely else _growth(figures, expected.low)
+            high += growth if expected.high == expected.likely else _growth(figures, expected.high)
         return Estimate(low, likely, high)
 
 

@@ -48,7 +48,8 @@ class ImageDisks:
         """Return what the largest of these images takes, as far as Nodes list them."""
         largest = 0
         for image in images:
-            largest = max(largest, self._bytes.get(image, 0))
+            if image in self._bytes:
+                largest = max(largest, self._bytes[image])
         return largest
 
     def are_in_use(self, node_name: str, images: Iterable[str], now_s: float) -> bool:

@@ -52,14 +52,14 @@ def filling_disk(node: Node, request: Request) -> int:
         return 0
     disks = request.fleet.images.disks
     name = node.facts.name
-    if not needs.requests.ephemeral_storage_bytes and disks.are_in_use(name, needs.images, request.now_s):
-        return 0  # The Sandbox would add nothing.
     image_bytes = disks.bytes_with(name, needs.images, needs.namespace, request.now_s)
     reserved_bytes = node.account.requested.ephemeral_storage + needs.requests.ephemeral_storage_bytes
     fullness = (image_bytes + reserved_bytes) / usable_disk_bytes(node.facts)
-    if fullness > MAX_OVERESTIMATE:
-        return SEVERE
-    return MILD if fullness > 1 else 0
+    if fullness <= 1:
+        return 0
+    if not needs.requests.ephemeral_storage_bytes and disks.are_in_use(name, needs.images, request.now_s):
+        return 0  # The Sandbox would add nothing.
+    return SEVERE if fullness > MAX_OVERESTIMATE else MILD
 
 
 GUESSES = (

@@ -31,7 +31,7 @@ def _small_disk(node: Node, request: Request) -> str | None:
     if not request.requirements.images:
         return None
     image_bytes = request.fleet.images.disks.largest_bytes(request.requirements.images)
-    if image_bytes <= MAX_OVERESTIMATE * usable_disk_bytes(node.facts):
+    if not image_bytes or image_bytes <= MAX_OVERESTIMATE * usable_disk_bytes(node.facts):
         return None
     return "its disk is too small for the image, and no node with a larger one was eligible"
 

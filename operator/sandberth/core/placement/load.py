@@ -95,7 +95,7 @@ def _cpu_term(node: Node, request: Request, accounted_cpu: float, used_cpu: floa
         alpha_percent=parameters.alpha_percent,
         overcommit_percent=node.overcommit_percent(parameters.overcommit_percent),
     )
-    return max(0.0, term)
+    return term if term > 0 else 0.0
 
 
 def _usage_term(cpu: float, memory: float, used_share: float) -> float:
@@ -103,6 +103,8 @@ def _usage_term(cpu: float, memory: float, used_share: float) -> float:
 
     The memory term is raised too, or it would go on evening out reservations although the CPU is scarcer.
     """
+    if used_share <= cpu and used_share <= memory:
+        return 0.0
     raised_cpu = cpu + _USAGE_WEIGHT * max(0.0, used_share - cpu)
     raised_memory = memory + _USAGE_WEIGHT * max(0.0, used_share - memory) if memory else 0.0
     return hypot(raised_cpu, raised_memory) - hypot(cpu, memory)

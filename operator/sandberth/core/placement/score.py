@@ -19,6 +19,7 @@ from sandberth.core.placement.request import Request
 # With K=3, a single suspect node gets two thirds of this, which spares it in a burst of ten Sandboxes for each node.
 MAX_PENALTY_SANDBOXES = 21
 MAX_PENALTY_SHARE_OF_A_NODE = 1 / 5
+_SCORE = attrgetter("score")
 
 
 class ScoredNode(NamedTuple):
@@ -53,10 +54,12 @@ def best_first(nodes: Iterable[Node], request: Request) -> list[ScoredNode]:
     """The sort is stable, so ties among nodes that were drawn at random are broken at random."""
     scored = [_without_penalty(node, request) for node in nodes]
     severities = sorted([each.severity for each in scored])
-    for index, each in enumerate(scored):
-        if less_suspect := bisect_left(severities, each.severity):
-            scored[index] = _with_penalty(each, request, weight=less_suspect / len(scored))
-    return sorted(scored, key=attrgetter("score"))
+    if any(severities):
+        for index, each in enumerate(scored):
+            if less_suspect := bisect_left(severities, each.severity):
+                scored[index] = _with_penalty(each, request, weight=less_suspect / len(scored))
+    scored.sort(key=_SCORE)
+    return scored
 
 
 def _with_penalty(scored: ScoredNode, request: Request, weight: float) -> ScoredNode:
