@@ -163,7 +163,7 @@ def test_explanation_of_the_memory_ceiling_gives_the_use_and_what_young_sandboxe
     obstacle = obstacle_for(fleet, ACCOUNTING)
 
     assert (
-        obstacle.lacking == "node-a would use 9Gi of memory, with 1Gi reserved by Sandboxes in their first minute; "
+        obstacle.lacking == "node-a would use 9Gi of memory, with 1Gi reserved by new Sandboxes in their first minute; "
         "its ceiling of 8Gi leaves no room for 1Gi more"
     )
     assert "best-of-k-memory-ceiling" in obstacle.remedy
@@ -175,7 +175,7 @@ def test_explanation_of_a_cpu_ceiling_of_100_does_not_suggest_raising_it() -> No
 
     obstacle = obstacle_for(fleet, Parameters(cpu_ceiling_percent=100))
 
-    assert "4 of CPU, with 4 asked for by Sandboxes in their first minute; its ceiling of 4" in obstacle.lacking
+    assert "4 of CPU, with 4 asked for by new Sandboxes in their first minute; its ceiling of 4" in obstacle.lacking
     assert "turn off the flag best-of-k-cpu-ceiling" in obstacle.remedy
 
 

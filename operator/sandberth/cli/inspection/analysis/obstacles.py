@@ -138,7 +138,7 @@ def _ceiling(ceiling: Ceiling, node: Node, requirements: Requirements, parameter
     def text(formatted: Callable[[int], str]) -> str:
         usage = f"would use {formatted(used)} of {resource.name}"
         if young:
-            usage += f", with {formatted(young)} {verb} by Sandboxes in their first minute"
+            usage += f", with {formatted(young)} {verb} by new Sandboxes in their first minute"
         return f"{usage}; its ceiling of {formatted(limit)} leaves no room for {formatted(own)} more"
 
     rounded_text = text(lambda amount: formats.rounded(amount, total))
