@@ -18,7 +18,6 @@ NEVER_ONE = {
     "lab/bench/target.py": "len(documents)",
     "lab/cluster/kind/cluster.py": "self.name",
     "lab/cluster/kind/deploy.py": "len(wanted)",
-    "cli/doctor/checks/coverage.py": "so",
     "cli/doctor/checks/programs.py": "replicas",
     "lab/sim/text.py": "len(counts)",
 }
