@@ -223,7 +223,8 @@ count-evaluations: programs ## which of Inspect's public evaluations the provide
 	$(BIN)/python -m tests.evaluations $(OPTIONS)
 
 GVISOR_TESTS = $(patsubst %,tests/kind/%.py,adapters/test_frameworks security/test_untrusted_code sandboxes/test_pools \
-	client/test_commands client/test_client client/test_files_and_ports)
+	client/test_commands client/test_client client/test_files_and_ports) \
+	tests/kind/client/test_broken_connections.py::test_command_can_neither_find_nor_delete_its_stored_output
 test-gvisor: venv docker frameworks ## commands, files, pools and frameworks under gVisor, in the kindtest cluster (Go builds it once)
 	$(BIN)/python -m tests.gvisor.programs --check 2>/dev/null || $(INSTALL) hack/pins/constraints-go.txt
 	$(BIN)/python -m tests.gvisor.programs

@@ -24,7 +24,8 @@ def busybox_utilities(tmp_path_factory):
         try:
             subprocess.run(["apt-get", "download", "busybox-static"], cwd=package, check=True, timeout=60)
         except (OSError, subprocess.SubprocessError) as error:
-            pytest.skip(f"BusyBox is not installed, and cannot be downloaded: {error}")
+            give_up = pytest.fail if os.environ.get("CI") else pytest.skip
+            give_up(f"BusyBox is not installed, and cannot be downloaded: {error}")
         subprocess.run(["dpkg", "--extract", *package.glob("*.deb"), package], check=True)
         program = next(package.glob("**/bin/busybox"))
     folder = tmp_path_factory.mktemp("busybox")
