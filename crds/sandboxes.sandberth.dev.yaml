@@ -413,6 +413,7 @@ spec:
           status:
             description: The observed state of the Sandbox; written by the operator alone.
             type: object
+            default: {observedGeneration: 0}  # Helm and Flux count an object without a status as ready
             x-kubernetes-map-type: atomic  # there is one writer, and tracking field owners costs 15 % of a write
             properties:
               phase:
@@ -439,7 +440,7 @@ spec:
               nodeName: {description: Node that it is placed on; cleared while it waits for a new node., type: string, maxLength: 253}
               podName: {description: Name of its Pod. After a warm start it differs from the name of the Sandbox., type: string, maxLength: 253}
               podIP: {description: Address of its Pod., type: string, maxLength: 64}
-              observedGeneration: {description: Version of the spec that this status belongs to., type: integer, format: int64, minimum: 0}
+              observedGeneration: {description: Version of the spec that this status belongs to; 0 until the operator first writes it., type: integer, format: int64, minimum: 0}
               startedAt: {description: 'When its Pod was first Running, or when it claimed a warm Pod.', type: string, format: date-time}
               finishedAt: {description: When it ended., type: string, format: date-time}
               restarts: {description: Restarts of its containers., type: integer, format: int32, minimum: 0, default: 0}

@@ -48,6 +48,7 @@ spec:
           status:
             description: The observed state of the pool; written by the operator alone.
             type: object
+            default: {observedGeneration: 0}  # Helm and Flux count an object without a status as ready
             properties:
               ready: {description: Pods that can be claimed., type: integer, format: int32, default: 0}
               starting: {description: Pods that are not ready yet., type: integer, format: int32, default: 0}
@@ -58,7 +59,7 @@ spec:
               lastMiss: {description: The last of these Sandboxes and its reason., type: string, maxLength: 1024}
               lastSlot: {description: The number in the name of the newest Pod., type: integer, format: int64, minimum: 0, default: 0}
               selector: {description: Label selector of the unclaimed Pods., type: string, maxLength: 256}
-              observedGeneration: {description: Version of the spec that this status belongs to., type: integer, format: int64, minimum: 0}
+              observedGeneration: {description: Version of the spec that this status belongs to; 0 until the operator first writes it., type: integer, format: int64, minimum: 0}
               conditions:
                 description: Ready is true while all desired Pods are ready and up to date.
                 type: array
