@@ -390,6 +390,13 @@ def test_finalizers_and_ttl_can_be_patched_on_a_stored_sandbox_that_violates_the
     assert [answer for answer in specs.values() if answer and IMMUTABLE not in answer] == []
 
 
+@pytest.mark.parametrize("body_of", [sandbox_body, pool_body])
+def test_new_object_has_an_unobserved_generation_so_that_helm_waits_for_it(objects, namespace, body_of):
+    created = objects.create(body_of(namespace, an_image_spec()))
+
+    assert created["status"]["observedGeneration"] < created["metadata"]["generation"]
+
+
 def test_sandbox_status_is_a_single_entry_in_metadata_managedfields(objects: Objects, namespace: str) -> None:
     objects.create(sandbox_body(namespace, an_image_spec()))
     status = {"placement": {"attempt": 1, "rejected": {"NotReady": 1}}, "resources": {"cpu": "1", "memory": "1Gi"}}

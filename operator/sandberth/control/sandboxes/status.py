@@ -109,8 +109,7 @@ def waiting_status(
         update["conditions"] = tuple(each for each in status.conditions if each.type != SandboxCondition.PLACED)
     status = status.model_copy(update=update)
     status = with_condition(status, SandboxCondition.PLACED, reason, message, is_true=False, stamp=stamp)
-    if status.condition(SandboxCondition.READY) is None:
-        return status
+    # Helm and Flux count an object without the condition Ready as ready.
     if reason == PlacedReason.POD_LOST:
         ready_reason = ReadyReason.POD_LOST
         ready_message = message

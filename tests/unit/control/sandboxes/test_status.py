@@ -239,10 +239,11 @@ def test_status_of_a_pending_sandbox_names_no_node_or_pod() -> None:
     assert reason(status, SandboxCondition.READY) == ReadyReason.POD_LOST
 
 
-def test_sandbox_that_never_had_a_pod_has_no_ready_condition() -> None:
-    status = statuses.waiting_status(SandboxStatus(), PlacedReason.NO_ELIGIBLE_NODE, "full", stamp=Stamp(1, NOW))
+@pytest.mark.parametrize("why", [each for each in PlacedReason if each is not PlacedReason.PLACED])
+def test_first_status_of_a_waiting_sandbox_says_that_it_is_not_ready(why: PlacedReason) -> None:
+    status = statuses.waiting_status(SandboxStatus(), why, "", stamp=Stamp(1, NOW))
 
-    assert status.condition(SandboxCondition.READY) is None
+    assert [(each.type, each.status) for each in status.conditions] == [("Placed", "False"), ("Ready", "False")]
 
 
 @pytest.mark.parametrize("sampler", list(Sampler))
