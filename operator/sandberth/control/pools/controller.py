@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -133,10 +133,21 @@ class PoolController:
             self._ownerless.add(new.uid)
         has_ended = new is None or new.terminal
         if old is not None and has_ended:
-            self._shorten_quota_backoffs(old.namespace)
+            self.retry_for_quota(old.namespace)
 
-    def _shorten_quota_backoffs(self, namespace: str) -> None:
-        """Let the pools that wait for quota retry soon, because a Pod has just freed some."""
+    def quota_errors(self) -> Iterator[tuple[str, str]]:
+        """Yield the namespace and the error message of each pool that is in backoff for quota."""
+        now_s = self._state.now_s()
+        for uid, notes in self._notes.items():
+            pool = self._state.stores.pools.get(uid)
+            problem = notes.backoff.problem
+            if pool is None or problem is None:
+                continue
+            if problem.reason == PlacedReason.QUOTA_EXCEEDED and notes.backoff.retry_at_s > now_s:
+                yield pool.metadata.namespace, problem.message
+
+    def retry_for_quota(self, namespace: str) -> None:
+        """Let the pools that wait for quota retry soon, because some has just been freed."""
         for cached in self._state.warm.pools.get(namespace, {}).values():
             notes = self._notes.get(cached.pool.uid)
             if notes is None or notes.backoff.reason != PlacedReason.QUOTA_EXCEEDED:

@@ -16,7 +16,7 @@ from sandberth.control.queue.unschedulable import Ticket
 # Wait this long after a Pod ends, while Kubernetes recounts the quota's usage. A Pod created before the recount is
 # rejected, and one created during it can go uncounted, so that the namespace exceeds its quota.
 _RECOUNT_SECONDS = 0.25
-# A quota can be raised unnoticed, so a rejection is trusted only briefly. The time grows with the number of groups,
+# A raised quota is noticed late, so a rejection is trusted only briefly. The time grows with the number of groups,
 # because each of them then tries again.
 _TRUSTED_SECONDS_PER_GROUP = 0.5
 # A group that is still rejected after a Pod's end may be overtaken for this long, because it may lack another resource.
@@ -67,6 +67,15 @@ class QuotaQueues:
         """Yield the UID of each Sandbox whose group was rejected since `since_s`, with that message, in order."""
         groups = (group for group in self._in_order(namespace) if group.rejected_s >= since_s)
         return ((ticket.uid, group.message) for group in groups for ticket in group.tickets)
+
+    def errors(self) -> Iterator[tuple[str, str]]:
+        """Yield the namespace and the last rejection of each group that is not about to try again."""
+        for namespace, groups in self._groups.items():
+            yield from ((namespace, group.message) for group in groups.values() if not group.is_due)
+
+    def has_error(self, namespace: str, matches: Callable[[str], bool]) -> bool:
+        groups = self._groups.get(namespace, {})
+        return any(matches(group.message) for group in groups.values())
 
     def rejection_ahead(self, ticket: Ticket, demand: QuotaDemand) -> str | None:
         """Return the last rejection of the group that must try before this Sandbox, or None if it may try."""
@@ -139,7 +148,7 @@ class QuotaQueues:
         self._retry_next(ticket.namespace)
 
     def retry_after_recount(self, namespace: str) -> None:
-        """Let a namespace's groups try again after a Pod has ended, once Kubernetes had time to recount the quota."""
+        """Let a namespace's groups try again after quota was freed, once Kubernetes had time to recount it."""
         for group in self._groups.get(namespace, {}).values():
             group.is_due = True
             if not group.recount_at_s:

@@ -10,6 +10,7 @@ from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers,
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.notes import NotesBySandbox
 from sandberth.control.sandboxes.waiting import Waits
+from sandberth.control.scheduling.quota import counts_finished_pods
 from sandberth.control.telemetry.metrics import DELETED
 from sandberth.kube.names import Phase, PlacedReason
 from sandberth.kube.resources.nodes import NodeObject
@@ -79,7 +80,9 @@ class Triggers:
             self._retry_sandbox_named_like(pod)
         if _has_just_ended(old, new):
             self._wake_waiting()
-            self._waits.for_quota.retry_after_recount(pod.namespace)
+            self._waits.retry_for_quota(pod.namespace)
+        elif is_gone and self._waits.for_quota.has_error(pod.namespace, counts_finished_pods):
+            self._waits.retry_for_quota(pod.namespace)
         elif self._may_free_capacity(old, new):
             self._wake_waiting()
 

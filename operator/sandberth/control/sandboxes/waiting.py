@@ -160,6 +160,12 @@ class Waits:
         """Yield the UID and error message of each waiting Sandbox that a quota has rejected since `since_s`."""
         return self.for_quota.messages(namespace, since_s)
 
+    def quota_errors(self) -> Iterator[tuple[str, str]]:
+        return self.for_quota.errors()
+
+    def retry_for_quota(self, namespace: str) -> None:
+        self.for_quota.retry_after_recount(namespace)
+
     def retry_without_node(self) -> None:
         self.for_node.wake_soon()
 

@@ -1,6 +1,6 @@
 """Works out what Sandboxes ask of a ResourceQuota, and which warm Pods to preempt for those that exceed it.
 
-The amounts come from the API server's message. The quota itself is read only to find out which Pods it counts.
+The amounts come from the API server's message. The quota itself says which Pods it counts, and what was freed since.
 """
 
 import re
@@ -17,7 +17,7 @@ from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import SandboxSpec
 
 _AMOUNTS = re.compile(r"requested: (\S+), used: (\S+), limited: (\S+)")
-_NAME = re.compile(r"exceeded quota: ([^,]+),")
+_NAME = re.compile(r"exceeded quota: ([a-z0-9][-a-z0-9.]*), requested: ")
 
 
 def quota_demand(spec: SandboxSpec) -> QuotaDemand:
@@ -47,6 +47,30 @@ def quota_name(message: str) -> str:
     """Return the name of the ResourceQuota in a quota error, or "" if it names none."""
     found = _NAME.search(message)
     return found[1] if found else ""
+
+
+def counts_finished_pods(message: str) -> bool:
+    """Return whether a quota error is about `count/pods`, the only resource that a Pod holds until it is deleted."""
+    return "count/pods=" in message
+
+
+def has_more_room(quota: Mapping[str, Any], message: str) -> bool:
+    """Return whether a ResourceQuota has more left of any resource in its error message than that message shows."""
+    found = _AMOUNTS.search(message)
+    if found is None:
+        return False
+    _, used_then, hard_then = map(_quantities, found.groups())
+    status = quota.get("status") or {}  # Admission goes by the status, which follows the spec after a moment.
+    hard = status.get("hard") or {}
+    used = status.get("used") or {}
+    try:
+        return any(key not in hard or _left(key, hard, used) > _left(key, hard_then, used_then) for key in hard_then)
+    except QuantityError:
+        return False
+
+
+def _left(key: str, hard: Mapping[str, str], used: Mapping[str, str]) -> int:
+    return _amount(key, hard[key]) - _amount(key, used.get(key, "0"))
 
 
 def counts_warm_pod(quota_spec: Mapping[str, Any], pod: PodFacts) -> bool:
@@ -118,11 +142,20 @@ def _parse(message: str) -> tuple[Counter[str], Counter[str]]:
 
 def _amounts(text: str) -> Counter[str]:
     amounts: Counter[str] = Counter()
-    for entry in text.split(","):
-        key, _, quantity = entry.partition("=")
+    for key, quantity in _quantities(text).items():
         name = key.removeprefix("requests.").removeprefix("count/")
-        amounts[name] = cpu_millicores(quantity) if name in {"cpu", "limits.cpu"} else whole_bytes(quantity)
+        amounts[name] = _amount(key, quantity)
     return amounts
+
+
+def _quantities(text: str) -> dict[str, str]:
+    entries = (entry.partition("=") for entry in text.split(","))
+    return {key: quantity for key, _, quantity in entries}
+
+
+def _amount(key: str, quantity: str) -> int:
+    is_cpu = key in {"cpu", "requests.cpu", "limits.cpu"}
+    return cpu_millicores(quantity) if is_cpu else whole_bytes(quantity)
 
 
 def _usage(pod: PodFacts) -> Counter[str]:

@@ -1,0 +1,71 @@
+"""Notices that a ResourceQuota has room again, whatever the cause, and retries the Sandboxes and pools that wait.
+
+A Pod's end retries them at once. But a quota can also be raised, deleted or recounted late, and a Pod can be resized or
+leave its scope. So the quotas that have rejected somebody are polled. A watch would need more permissions, and would
+add an event for every Pod that starts or ends under any quota.
+"""
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from http import HTTPStatus
+from typing import Protocol
+
+from sandberth.control.api import Api
+from sandberth.control.scheduling.quota import has_more_room, quota_name
+from sandberth.core.errors import SandberthError
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import quota_path
+
+LOG = logging.getLogger(__name__)
+_INTERVAL_SECONDS = 2.0
+_MAX_READS_PER_SECOND = 10
+_FORBIDDEN_SECONDS = 300.0  # Frequent 403s would raise the alert for failing requests.
+
+
+class QuotaWaiters(Protocol):
+    """The Sandboxes or the pools that wait for quota."""
+
+    def quota_errors(self) -> Iterator[tuple[str, str]]:
+        """Yield the namespace and the message of each rejection whose retry is not due yet."""
+
+    def retry_for_quota(self, namespace: str) -> None:
+        """Retry those of a namespace, because some of its quota has been freed."""
+
+
+class QuotaPoller:
+    """Compares quotas with their last rejections. It sends no request while nobody waits."""
+
+    def __init__(self, api: Api, waiters: Sequence[QuotaWaiters]) -> None:
+        self._api = api
+        self._waiters = waiters
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        while True:
+            await asyncio.sleep(await self.poll())
+
+    async def poll(self) -> float:
+        """Read each quota that somebody waits for, and return the seconds until the next poll."""
+        errors = self._errors_by_quota()
+        for (namespace, name), messages in errors.items():
+            try:
+                quota = await self._api.get(quota_path(namespace, name))
+            except SandberthError as error:
+                LOG.info("Reading ResourceQuota %s/%s failed: %s; retrying.", namespace, name, error)
+                if isinstance(error, ApiError) and error.status == HTTPStatus.FORBIDDEN:
+                    return _FORBIDDEN_SECONDS
+                break
+            if quota is None or any(has_more_room(quota, message) for message in messages):
+                for waiters in self._waiters:
+                    waiters.retry_for_quota(namespace)
+        return max(_INTERVAL_SECONDS, len(errors) / _MAX_READS_PER_SECOND)
+
+    def _errors_by_quota(self) -> dict[tuple[str, str], set[str]]:
+        errors: dict[tuple[str, str], set[str]] = defaultdict(set)
+        for waiters in self._waiters:
+            for namespace, message in waiters.quota_errors():
+                if name := quota_name(message):
+                    errors[namespace, name].add(message)
+        return errors
