@@ -44,7 +44,8 @@ class QuotaPoller:
     async def run(self) -> None:
         """Poll until cancelled."""
         while True:
-            await asyncio.sleep(await self.poll())
+            pause_seconds = await self.poll()
+            await asyncio.sleep(pause_seconds)
 
     async def poll(self) -> float:
         """Read each quota that somebody waits for, and return the seconds until the next poll."""
