@@ -309,8 +309,8 @@ bench-gate: programs ## check for performance regressions relative to plain Pods
 		--repeat 5 --output-dir build/gate
 	$(BIN)/python -m tests.bench.gate build/gate/bench.json
 
-scale: programs ## 10,000 Sandboxes on 1,000 simulated nodes: memory, a restart, a storm of reports
-	$(BIN)/python -m tests.scale.scale
+scale: programs ## 10,000 Sandboxes on 1,000 simulated nodes: memory, a restart, a storm of reports (OPTIONS=--help)
+	$(BIN)/python -m tests.scale.scale $(OPTIONS)
 
 bench-requests: programs ## measure the API server's cost for each kind of request
 	$(BIN)/python -m tests.bench.request_cost

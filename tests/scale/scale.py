@@ -10,10 +10,12 @@ import statistics
 import sys
 import time
 from contextlib import ExitStack, suppress
+from pathlib import Path
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.api.client import Client
+from sandberth.kube.api.client import Client, decoded
 from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.api.listing import pages
 from sandberth.kube.api.paths import sandbox_path
 from sandberth.lab.bench.processes import cpu_seconds, resident_bytes
 from sandberth.lab.burst.burst import Burst, open_burst
@@ -138,14 +140,50 @@ async def measure(cluster: LocalCluster, many: int) -> None:
             await delete_collection(client, burst)
 
 
+async def measure_finished(cluster: LocalCluster, many: int) -> None:
+    """Print the memory that the operator needs for finished Sandboxes, whose Pods remain too."""
+    async with Client(cluster_access(cluster.kubeconfig)) as client:
+        await create_namespace(client, NAMESPACE)
+        async with open_burst(client, NAMESPACE, SANDBOXES, finishing_manifest) as burst:
+            await burst.create_all([burst.add(f"box-{number}") for number in range(many)], CREATES_AT_ONCE)
+            async with asyncio.timeout(2 * TIMEOUT_SECONDS):
+                while await has_unfinished(client):  # noqa: ASYNC110 - The burst does not record this stage.
+                    await asyncio.sleep(20)
+            print_result(f"operator, largest memory for {many:,} finished Sandboxes", high_water_mark(cluster))
+            await restart(cluster, burst, "restart with leader election", "--lease-duration=15s")
+            await asyncio.sleep(REST_SECONDS)
+            print_result("operator, largest memory after the restart", high_water_mark(cluster))
+
+
+def finishing_manifest(name: str) -> Body:
+    body = manifest(name)
+    body["metadata"]["annotations"] = {"kwok.sandberth.test/exit": "0"}
+    return body
+
+
+async def has_unfinished(client: Client) -> bool:
+    async for page in pages(client, sandbox_path(NAMESPACE)):
+        if any(decoded(bytes(raw))["status"].get("phase") != "Succeeded" for raw in page.items):
+            return True
+    return False
+
+
+def high_water_mark(cluster: LocalCluster) -> str:
+    status = Path(f"/proc/{services.pid(cluster, services.OPERATOR)}/status").read_text()
+    kibibytes = int(status.partition("VmHWM:")[2].split()[0])
+    return f"{kibibytes / 1024:.0f} MiB"
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--sandboxes", type=int, default=10_000)
+    parser.add_argument("--finished", action="store_true", help="let them finish, and measure only the memory")
     given = parser.parse_args()
+    scenario = measure_finished if given.finished else measure
     with ExitStack() as cleanup:
         cluster = start_cluster(ClusterPlan("scale", given.nodes), display_for_stderr(), cleanup)
-        asyncio.run(measure(cluster, given.sandboxes))
+        asyncio.run(scenario(cluster, given.sandboxes))
     return 0
 
 

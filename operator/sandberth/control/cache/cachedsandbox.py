@@ -8,7 +8,6 @@ from typing import Any
 
 import msgspec
 
-from sandberth.kube.api.client import decoded
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.sandbox import Sandbox
 
@@ -19,6 +18,8 @@ _SURROGATE = re.compile(r"[\ud800-\udfff]")
 # Maps each phase name to one string object, which all cached Sandboxes share to save memory.
 _PHASES = {phase.value: phase.value for phase in Phase}
 _REASONS = {reason.value: reason.value for reason in PlacedReason}
+_FINAL_PHASES = frozenset({Phase.SUCCEEDED, Phase.FAILED})
+_SPEC_KEPT_WHEN_FINISHED = ("image", "resources", "lifetime", "recovery", "suspended")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +38,10 @@ class CachedSandbox:
     # False if the Sandbox's status could not be encoded as JSON. The cached `content` then has an empty status.
     has_whole_status: bool = True
     claimed_pod_uid: str = ""  # The UID of the warm Pod that a Running Sandbox names in its status.
+
+    @property
+    def is_finished(self) -> bool:
+        return self.phase in _FINAL_PHASES
 
     def parse(self) -> Sandbox:
         """Parse the cached JSON into a Sandbox. Raises ValidationError if only an older CRD schema accepted it."""
@@ -79,6 +84,21 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
         has_whole_status=has_whole_status,
         claimed_pod_uid=_claimed_pod_uid(status) if phase == Phase.RUNNING else "",
     )
+
+
+def trimmed_if_finished(body: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Drop what a finished Sandbox's cleanup does not need. Without a TTL it stays for ever, and it may be large."""
+    if _phase_of(body.get("status")) not in _FINAL_PHASES:
+        return body
+    metadata = {key: value for key, value in body["metadata"].items() if key not in {"annotations", "labels"}}
+    whole_spec = body.get("spec") or {}
+    spec = {key: whole_spec[key] for key in _SPEC_KEPT_WHEN_FINISHED if key in whole_spec}
+    match whole_spec:
+        case {"podTemplate": {"spec": {"containers": list(containers)}}}:
+            # Their names tell them from an injected sidecar, which may still run.
+            named = [{"name": container.get("name")} for container in containers if isinstance(container, dict)]
+            spec["podTemplate"] = {"spec": {"containers": named}}
+    return {"metadata": metadata, "spec": spec, "status": body["status"]}
 
 
 def _claimed_pod_uid(status: Mapping[str, Any]) -> str:
@@ -135,8 +155,3 @@ def _are_cacheable(values: Iterable[object], depth: int = 0) -> bool:
         elif isinstance(value, int) and not -(2**63) <= value < 2**64:
             return False
     return True
-
-
-def decode_sandbox(content: bytes) -> CachedSandbox:
-    """Decode a Sandbox into a cache entry. Raises ValueError, KeyError or RecursionError for invalid input."""
-    return cached_sandbox(decoded(content))

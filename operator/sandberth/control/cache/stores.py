@@ -12,10 +12,8 @@ from typing import Any
 import msgspec
 from pydantic import ValidationError
 
-from sandberth.control.cache.cachedsandbox import (
-    CachedSandbox,
-    cached_sandbox,
-)
+from sandberth.control.cache.cachedsandbox import CachedSandbox, cached_sandbox, trimmed_if_finished
+from sandberth.kube.api.client import decoded
 from sandberth.kube.api.store import Key, Store, mapping_key
 from sandberth.kube.resources.nodecapacity import NodeCapacity, readable
 from sandberth.kube.resources.nodes import NodeObject, convert_node, node_key
@@ -59,10 +57,17 @@ class Stores:
         if deleted:
             self.sandboxes.end(key)
         elif not self.sandboxes.has_seen(key):
-            cached = cached_sandbox(body)
-            if cached.problem:
-                self.unreadable["Sandbox"] += 1
-            self.sandboxes.observe(cached, in_stream=False)
+            self.sandboxes.observe(self._convert_sandbox(body), in_stream=False)
+
+    def decode_sandbox(self, content: bytes) -> CachedSandbox:
+        """Decode a Sandbox for an informer. Raises ValueError, KeyError or RecursionError for invalid input."""
+        return self._convert_sandbox(decoded(content))
+
+    def _convert_sandbox(self, body: Mapping[str, Any]) -> CachedSandbox:
+        cached = cached_sandbox(trimmed_if_finished(body))
+        if cached.problem:
+            self.unreadable["Sandbox"] += 1
+        return cached
 
     def mark_sandboxes_unverified(self) -> None:
         """Require a new read of every known Sandbox before anything is created or deleted for it."""

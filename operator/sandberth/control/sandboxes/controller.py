@@ -147,7 +147,9 @@ class SandboxController:
         if seen is None:
             namespace = "" if pod is None else pod.namespace
             return _DELETES, namespace
-        if pod is None or pod.unbound is not None:
+        if seen.is_finished:
+            lane = _STATUSES  # A new leader may find thousands, which must not delay its creates.
+        elif pod is None or pod.unbound is not None:
             lane = _CLAIMS if seen.claimed_pod_uid else _CREATES
         elif pod.bound and pod.phase == "Pending" and not pod.deleting:
             lane = _STARTS
@@ -308,6 +310,7 @@ class SandboxController:
         return await self._carry_out(Step.PLACE, work, attempt)
 
     async def _clean_up_finished(self, work: Work, attempt: Attempt) -> Result:
+        work.notes.placing.forget_requirements()
         result = DONE
         if attempt.stage is Stage.UNANSWERED:
             created, result = await self._settle_request(work.uid, work.notes.attempts)

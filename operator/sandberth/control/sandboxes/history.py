@@ -9,13 +9,11 @@ from msgspec.structs import replace
 
 from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.stores import Stores
-from sandberth.kube.names import Phase
 from sandberth.kube.podbuilding.building import CONTAINER
 from sandberth.kube.resources.podexits import FinalExit
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import SandboxSpec
 
-_FINAL_PHASES = (Phase.SUCCEEDED, Phase.FAILED)
 # These disruptions end a Pod without any deletion, and are reported only afterwards.
 _ENDING_DISRUPTIONS = frozenset({"TerminationByKubelet", "DeletionByPodGC"})
 
@@ -41,13 +39,13 @@ class History:
 
     def _remember(self, uid: str, pod: PodFacts) -> None:
         seen = self._stores.sandboxes.get(uid)
-        if seen is None or seen.phase not in _FINAL_PHASES:
+        if seen is None or not seen.is_finished:
             self._by_sandbox[uid] = with_history(pod, self.last_pod(uid))
 
     def _handle_sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         if new is None and old is not None:
             self.forget(old.uid)
-        elif new is not None and new.phase in _FINAL_PHASES:
+        elif new is not None and new.is_finished:
             self.forget(new.uid)
 
 

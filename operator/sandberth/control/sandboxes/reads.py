@@ -3,7 +3,7 @@
 The results are applied to the cache, so the next reconcile sees them.
 """
 
-from sandberth.control.cache.cachedsandbox import cached_sandbox
+from sandberth.control.cache.cachedsandbox import CachedSandbox, cached_sandbox
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.api.paths import node_path, pod_path, sandbox_path
@@ -38,6 +38,12 @@ class Reader:
             self._state.stores.sandboxes.observe(work.seen, deleted=True, in_stream=False)
         else:
             self._state.stores.observe_sandbox(current)
+
+    async def read_labels_and_annotations(self, seen: CachedSandbox) -> dict[str, dict[str, str]]:
+        """Return the metadata that a status write needs, and that the cache drops once a Sandbox has finished."""
+        current = await self._state.api.get(sandbox_path(seen.namespace, seen.name))
+        metadata = {} if current is None else current["metadata"]
+        return {key: metadata[key] for key in ("labels", "annotations") if key in metadata}
 
     async def confirm_network_known(self, work: Work) -> bool:
         """Cache all that decides the network of a Sandbox's next Pod. Return False if that changed the Sandbox.

@@ -19,7 +19,7 @@ from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.names import QUEUED, Phase, PlacedReason, SandboxCondition
+from sandberth.kube.names import QUEUED, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition, utc
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Decision, SandboxStatus
@@ -147,6 +147,9 @@ class StatusWriter:
             last_transition_time=utc(self._state.wall_s()),
             observed_generation=generation,
         )
+        if all(item.type != SandboxCondition.READY for item in conditions):
+            not_ready = {"type": SandboxCondition.READY, "status": "False", "reason": ReadyReason.STARTING}
+            others.append(condition.to_api() | not_ready)
         changes = {"conditions": [condition.to_api(), *others], "observedGeneration": generation}
         if not status.get("phase"):
             changes["phase"] = Phase.PENDING
@@ -160,7 +163,10 @@ class StatusWriter:
         """
         document = msgspec.json.decode(seen.content)
         status = patched(document["status"], changes)
-        answer = await self._state.api.put_sandbox_status(document["metadata"], status)
+        metadata = document["metadata"]
+        if seen.is_finished:
+            metadata |= await self._reader.read_labels_and_annotations(seen)
+        answer = await self._state.api.put_sandbox_status(metadata, status)
         with self._state.suppress_requeue(seen.uid):
             self._state.stores.observe_sandbox(answer)
 

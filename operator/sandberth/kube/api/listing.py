@@ -10,7 +10,8 @@ from sandberth.kube.api.errors import Unreachable
 from sandberth.kube.api.paths import JSON
 from sandberth.kube.api.store import Key
 
-PAGE_SIZE = 500
+# A page is held in memory, and one Sandbox with a prompt in a variable can have hundreds of kB.
+PAGE_SIZE = 100
 # With this Accept header, a list holds only the metadata of each object.
 METADATA_LIST = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 

@@ -45,6 +45,7 @@ async def test_sandbox_spec_with_too_deep_nesting_or_a_huge_integer_is_reported_
     assert harness.api.verbs() == ["status"]
     assert harness.status()["phase"] == "Pending"
     assert (placed(harness)["status"], placed(harness)["reason"]) == ("False", "InvalidPod")
+    assert [each["status"] for each in harness.status()["conditions"] if each["type"] == "Ready"] == ["False"]
     assert "nested too deeply" in placed(harness)["message"]
 
 

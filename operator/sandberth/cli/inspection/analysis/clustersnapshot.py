@@ -12,7 +12,7 @@ from random import Random
 from typing import Any
 
 from sandberth.control.api import Api
-from sandberth.control.cache.cachedsandbox import CachedSandbox, decode_sandbox
+from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.scheduling.requirements import Validator, Verdict
@@ -28,7 +28,6 @@ from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.installedflags import read_installed_flags
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import capacity_path, configmap_path, node_path, pod_path, pool_path, sandbox_path
-from sandberth.kube.names import Phase
 from sandberth.kube.resources.nodecapacity import StoredReport
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import PodFacts
@@ -52,7 +51,7 @@ class ClusterSnapshot:
         handlers = EventHandlers(self.state, self._first_seen_s)
         handlers.connect()
         self._sandboxes: Informer[CachedSandbox] = Informer(
-            client, sandbox_path(), stores.sandboxes, decode_sandbox, page_size=_PAGE_SIZE
+            client, sandbox_path(), stores.sandboxes, stores.decode_sandbox, page_size=_PAGE_SIZE
         )
         self._pods: Informer[PodFacts] = Informer(
             client, pod_path(), stores.pods, handlers.decode_pod, page_size=_PAGE_SIZE
@@ -95,11 +94,8 @@ class ClusterSnapshot:
 
     def without_pod(self) -> int:
         """Return how many Sandboxes have no Pod yet because they are pending or being placed."""
-        over = {Phase.SUCCEEDED, Phase.FAILED}
         waiting = [
-            seen
-            for seen in self.state.stores.sandboxes
-            if seen.phase not in over and self.state.pod_of(seen.uid) is None
+            seen for seen in self.state.stores.sandboxes if not seen.is_finished and self.state.pod_of(seen.uid) is None
         ]
         return sum(_wants_a_pod(seen.content) for seen in waiting)
 
