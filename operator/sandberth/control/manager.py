@@ -34,13 +34,15 @@ from sandberth.control.nodes.metrics import exposition
 from sandberth.control.pools.controller import PoolController
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.sandboxes.events import report_long_waits
+from sandberth.control.scheduling.quotapoller import QuotaPoller
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.server import Server
+from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.kubeconfig import ClusterAccess
-from sandberth.kube.api.paths import pod_path
+from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.api.retries import pause_seconds
 from sandberth.kube.resources.pods import PodFacts
 
@@ -147,8 +149,7 @@ class Operator:
                 group.create_task(self._run_kopf(), name="kopf")
                 if self.election is not None:
                     group.create_task(self.election.run(), name="election")
-                    await self.leadership.wait_until_leading()
-                    await self._catch_up()
+                    await self._stand_by(group)
                 self._begin_work(group)
         finally:
             if self.page is not None:
@@ -188,14 +189,22 @@ class Operator:
             len(self.state.stores.pods),
         )
 
-    async def _catch_up(self) -> None:
-        """Wait until the cache has everything that was stored before this process became the leader.
+    async def _stand_by(self, group: asyncio.TaskGroup) -> None:
+        """Wait until this process leads, and until its cache has the previous leader's last writes."""
+        stores = self.state.stores
+        # kopf's events have no order, so only a second watch can show how far the cached Sandboxes are complete.
+        sandboxes = Informer(self.state.api.client, sandbox_path(), stores.sandboxes, stores.decode_sandbox)
+        sandboxes.start_at(self.resync.listed_versions[names.SANDBOXES])
+        watching = group.create_task(sandboxes.run(), name="standby")
+        await self.leadership.wait_until_leading()
 
-        The watches may not have delivered the previous leader's last writes yet.
-        """
         began_s = self.state.now_s()
-        await asyncio.gather(self.resync.retry_until_success(self.pods.catch_up, "pods"), self.resync.read_all())
+        async with asyncio.TaskGroup() as reads:
+            reads.create_task(self.resync.retry_until_success(self.pods.catch_up, "pods"))
+            reads.create_task(self.resync.retry_until_success(sandboxes.catch_up, names.SANDBOXES))
+            reads.create_task(self.resync.read_all(without=names.SANDBOXES))
         self.state.metrics.takeover_seconds.set(self.state.now_s() - began_s)
+        watching.cancel()
 
     def _begin_work(self, group: asyncio.TaskGroup) -> None:
         self._is_active = True
@@ -209,6 +218,8 @@ class Operator:
             group.create_task(controller.run(), name=type(controller).__name__) for controller in self._controllers
         ]
         group.create_task(publish_flags(self.state, self.flags), name="flags")
+        quotas = QuotaPoller(self.state.api, [self.sandboxes.waits, self.pools])
+        group.create_task(quotas.run(), name="quotas")
         group.create_task(self._send_events(), name="events")
         group.create_task(self._review_health(), name="health")
         group.create_task(self._detect_clock_jumps(clock_offset_s), name="clock")

@@ -144,6 +144,8 @@ async def _run_until_stopped(operator: Operator, stopped: asyncio.Event) -> int:
 
 
 def _log_failure(error: BaseException | None) -> None:
+    while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
     if isinstance(error, SandberthError):
         LOG.critical("The operator exits: %s", error)
     else:

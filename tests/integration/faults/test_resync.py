@@ -12,11 +12,13 @@ from sandberth.control.cache.flags import FlagSource
 from sandberth.control.cache.resync import Resync
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
-from sandberth.kube.api.client import Client
+from sandberth.kube.api.client import Client, decoded
+from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
-from sandberth.kube.api.paths import pod_path, sandbox_path
+from sandberth.kube.api.paths import configmap_path, pod_path, sandbox_path
+from sandberth.kube.api.store import Store, mapping_key
 from sandberth.lab.cluster.local import LocalCluster
-from tests.integration.support.harness import Objects, OperatorProgram
+from tests.integration.support.harness import Objects, OperatorProgram, wait_for
 from tests.integration.support.sandboxes import Sandboxes
 
 pytestmark = pytest.mark.integration
@@ -57,3 +59,25 @@ async def test_periodic_resync_lists_only_one_pod_and_only_the_metadata_of_sandb
 
     assert {len(items) for items in client.results[pod_path()]} == {1}
     assert {item["kind"] for items in client.results[sandbox_path()] for item in items} == {"PartialObjectMetadata"}
+
+
+@pytest.mark.versions
+async def test_cache_catches_up_by_a_bookmark_if_the_last_write_was_to_another_resource(
+    cluster, operator, objects, namespace, monkeypatch
+):
+    monkeypatch.setattr("sandberth.kube.api.informer._MIN_OBJECTS_FOR_REPLAY", 0)
+    sandboxes = Sandboxes(objects, namespace)
+    async with Client(cluster_access(cluster.kubeconfig)) as client:
+        for number in range(5):  # On a busy machine the bookmark can be late, and a list takes its place.
+            informer = Informer(client, sandbox_path(namespace), Store(mapping_key), decoded)
+            informer.start_at(int(await informer.read()))
+            sandboxes.apply(f"box-{number}", suspended=True)
+            await asyncio.to_thread(wait_for, lambda: set(sandboxes.phases()) == {"Pending"})
+            await client.post(configmap_path(namespace), {"metadata": {"generateName": "other-"}})
+
+            await informer.catch_up()
+
+            assert len(informer.store) == number + 1
+            if informer.lists == 1:
+                return
+    pytest.fail("the informer always needed a list")

@@ -8,7 +8,8 @@ from aiohttp import web
 
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.informer import Informer, WentBack
+from sandberth.kube.api.informer import Informer
+from sandberth.kube.api.restores import WentBack
 from sandberth.kube.api.store import Store
 from tests.scripted_server import ScriptedServer, document, line, scripted_server, status, stream
 from tests.unit.kube.informer_harness import (
@@ -146,3 +147,77 @@ async def test_refreshing_an_informer_cache_raises_an_error_if_the_api_server_is
 
         with pytest.raises(ApiError):
             await running.informer.catch_up()
+
+
+@pytest.mark.parametrize("change", ["MODIFIED", "DELETED"])
+async def test_list_with_a_higher_revision_reveals_a_restore_by_its_older_objects(server, client, change):
+    server.answer(a_list(a_pod("a", 5), version=10)).watch(line(change, a_pod("a", 20)), then="hang")
+    async with running_informer(server, client) as running:
+        await running.until_version(20)
+        server.answer(a_list(a_pod("a", 5), version=1000))
+
+        with pytest.raises(WentBack, match="from version 20 to 5 of a in"):
+            await running.informer.read()
+
+
+@pytest.mark.parametrize("deleted", [False, True])
+async def test_change_that_overtakes_a_list_is_no_restore(server, client, deleted):
+    informer = Informer(client, PATH, Store[FakeObject](), decode)
+
+    async def overtaken_list(request):
+        informer.store.observe(FakeObject("uid-a", "team", "a", 20, ""), deleted=deleted)
+        return await document(a_list(a_pod("a", 5), version=10))(request)
+
+    server.requests.append(overtaken_list)
+    await informer.read()
+
+    assert [item.resource_version for item in informer.store] == ([] if deleted else [20])
+
+
+@pytest.fixture
+def large(client):
+    """An informer that holds 1,000 objects of version 5, and whose own watch delivers nothing."""
+    informer = Informer(client, PATH, Store[FakeObject](), decode)
+    for number in range(1000):
+        informer.store.observe(FakeObject(f"uid-{number}", "team", str(number), 5, ""), in_stream=False)
+    informer.start_at(10)
+    return informer
+
+
+async def test_large_cache_catches_up_without_a_list(server, large):
+    server.answer(a_list(version=30))
+    server.watch(line("DELETED", a_pod("0", 20)), line("ADDED", a_pod("new", 25)), a_bookmark(30), then="hang")
+
+    await large.catch_up()
+
+    assert large.lists == 0
+    assert "uid-0" not in large.store
+    assert "uid-new" in large.store
+
+
+@pytest.mark.parametrize(
+    ("event", "then"),
+    [
+        (a_bookmark(29), "hang"),
+        (a_bookmark(29), "reset"),
+        (line("ERROR", status(410, "Expired")) + a_bookmark(30), "hang"),
+        (b"garbage\n" + a_bookmark(30), "hang"),
+    ],
+    ids=["too early", "broken", "expired", "gap"],
+)
+async def test_large_cache_is_listed_unless_the_replay_proves_it_complete(server, large, monkeypatch, event, then):
+    monkeypatch.setattr("sandberth.kube.api.informer._REPLAY_SECONDS", 0.1)
+    server.answer(a_list(version=30)).answer(a_list(a_pod("new", 30), version=30))
+    server.watch(event, then=then)
+
+    await large.catch_up()
+
+    assert [item.name for item in large.store] == ["new"]
+
+
+async def test_large_cache_notices_a_restore_while_it_catches_up(server, large):
+    server.answer(a_list(version=1000)).answer(a_list(a_pod("0", 4), version=1000))
+    server.watch(line("ERROR", status(410, "Expired")))
+
+    with pytest.raises(WentBack):
+        await large.catch_up()

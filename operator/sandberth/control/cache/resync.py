@@ -22,9 +22,9 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.client import decoded
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.informer import WentBack
 from sandberth.kube.api.listing import METADATA_LIST, pages, raw_key
 from sandberth.kube.api.paths import path_of, pod_path
+from sandberth.kube.api.restores import RestoreCheck, WentBack
 from sandberth.kube.api.retries import pause_seconds
 from sandberth.kube.api.store import Key, Store
 
@@ -82,10 +82,11 @@ class Resync:
         """Return the most consecutive resyncs that found missed changes in a stream without events."""
         return max(stream.missed_in_a_row for stream in (*self._streams, self._pools))
 
-    async def read_all(self) -> None:
+    async def read_all(self, *, without: str = "") -> None:
         """Fill the cache with consistent reads, Nodes first. Retry until it succeeds."""
         for stream in self._streams:
-            await self.retry_until_success(partial(self._list, stream), stream.name)
+            if stream.name != without:
+                await self.retry_until_success(partial(self._list, stream), stream.name)
         await self.retry_until_success(self._list_pools, self._pools.name)
         await self.retry_until_success(self._flags.read, "the flags")
 
@@ -115,7 +116,7 @@ class Resync:
         self._something_relisted.set()
 
     async def run(self) -> None:
-        """Resync until cancelled."""
+        """Resync until cancelled. Raises WentBack."""
         next_periodic_s = self._state.now_s() + self._jittered_interval()
         while True:
             await self._wait_for_relist(until_s=next_periodic_s)
@@ -165,6 +166,8 @@ class Resync:
     async def _resync(self, stream: _Stream, *, is_periodic: bool) -> None:
         try:
             missed = await self._repair(stream)
+        except WentBack:
+            raise
         except SandberthError as error:
             LOG.info("The resync of %s failed: %s", stream.name, error)
             if stream is self._pools and _is_not_installed(error):
@@ -212,6 +215,8 @@ class Resync:
     async def _try_to_read(self, what: str, read: Callable[[], Awaitable[None]]) -> None:
         try:
             await read()
+        except WentBack:
+            raise
         except SandberthError as error:
             LOG.info("A check of %s failed: %s", what, error)
             self.access.record_failure(what, error)
@@ -230,10 +235,12 @@ class Resync:
     async def _list(self, stream: _Stream) -> None:
         """List all objects of one resource and update the cache. Only versions that are not cached are decoded."""
         present: set[str] = set()
+        restore = RestoreCheck(stream.store, stream.path())
         try:
             async for page in pages(self._state.api.client, stream.path()):
                 for raw in page.items or ():
                     key = raw_key(raw)
+                    restore.check(key)
                     present.add(key.uid)
                     if not stream.store.has_seen(key):
                         stream.observe(decoded(bytes(raw)))
@@ -251,10 +258,13 @@ class Resync:
         store = stream.store
         present: set[str] = set()
         changed: list[Key] = []
+        restore = RestoreCheck(store, stream.path())
         async for page in pages(self._state.api.client, stream.path(), accept=METADATA_LIST):
-            keys = [raw_key(raw) for raw in page.items or ()]
-            present.update(key.uid for key in keys)
-            changed += [key for key in keys if not store.has_seen(key)]
+            for key in map(raw_key, page.items or ()):
+                restore.check(key)
+                present.add(key.uid)
+                if not store.has_seen(key):
+                    changed.append(key)
         list_version = int(page.metadata.resource_version)  # A list has at least one page, and all have its version.
         deleted = _deleted_keys(store, present, list_version)
         if not changed and not deleted:

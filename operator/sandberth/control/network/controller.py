@@ -27,8 +27,9 @@ from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.informer import Informer, WentBack
+from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.paths import network_policy_path, path_of
+from sandberth.kube.api.restores import WentBack
 from sandberth.kube.api.retries import pause_seconds
 from sandberth.kube.names import Network
 from sandberth.kube.resources.network import NamespaceFacts, PolicyFacts, build_policy, decode_namespace, decode_policy

@@ -1,15 +1,14 @@
 """Keeps a Store in sync with the API server: list, watch, and relist if the watch loses its position.
 
 Failures are counted, logged once per series and retried with backoff. Unlike kopf, the informer reports objects deleted
-during a gap and survives every server error. It raises only if the server's resourceVersion goes back, because the
-cache is ordered by versions that the server would then reuse.
+during a gap and survives every server error. It raises only after a restore of etcd: see `restores.py`.
 """
 
 import asyncio
 import logging
 import time
-from collections.abc import Callable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing, suppress
 from random import Random
 from typing import Generic, TypeVar
 
@@ -18,7 +17,8 @@ import msgspec
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client, Params
 from sandberth.kube.api.errors import ApiError, IdleStream, Unreachable
-from sandberth.kube.api.listing import PAGE_SIZE, Page, decode_page
+from sandberth.kube.api.listing import PAGE_SIZE, Page, decode_page, raw_key
+from sandberth.kube.api.restores import RestoreCheck, WentBack, check_version
 from sandberth.kube.api.retries import retry_after_seconds, watch_pause
 from sandberth.kube.api.store import Key, Store
 
@@ -32,8 +32,9 @@ _WORKING_EVENTS = 50
 _LIST_SECONDS = 60.0
 _ROLLBACK_CHECK_SECONDS = 2.0
 _MAX_REPORTED = 1000
-_CATCH_UP_SECONDS = 0.5
-_CATCH_UP_POLL_SECONDS = 0.02
+# The API server sends a bookmark about 2 s before a watch's timeout, so this is the shortest watch that gets one.
+_REPLAY_SECONDS = 3
+_MIN_OBJECTS_FOR_REPLAY = 1000  # Fewer are listed before that bookmark would arrive.
 
 
 class _Event(msgspec.Struct):
@@ -60,10 +61,6 @@ _HEADERS = msgspec.json.Decoder(_Header)
 
 class BrokenStream(SandberthError):  # noqa: N818 - The name describes the event, so it needs no "Error" suffix.
     """A watch sent an error or unreadable data. Changes may be missing, so a relist is needed."""
-
-
-class WentBack(SandberthError):  # noqa: N818 - The name describes the event, so it needs no "Error" suffix.
-    """The API server's resourceVersion has decreased, for example because etcd was restored from a backup."""
 
 
 class Informer(Generic[T]):
@@ -117,19 +114,35 @@ class Informer(Generic[T]):
         """Return once one complete list has been applied to the cache."""
         await self._synced.wait()
 
-    async def catch_up(self) -> None:
-        """Wait until every change stored before this call is in the cache. Raises ApiError or Unreachable.
+    def start_at(self, version: int) -> None:
+        """Skip the first list, because the store already holds a complete one with this resourceVersion."""
+        self.store.bookmark(version)
+        self._position = str(version)
+        self._synced.set()
 
-        An idle watch can be silent for a minute, so this falls back to a list after a short wait.
+    async def catch_up(self) -> None:
+        """Wait until every change stored before this call is in the cache. Raises the errors of `read`.
+
+        Only a complete list or a watch without gaps advances the store's version, so either is proof enough.
         """
         version = await self._newest_version()
-        remaining_seconds = _CATCH_UP_SECONDS
-        while self.store.resource_version < version:
-            if remaining_seconds <= 0:
-                await self.read()
-                return
-            await asyncio.sleep(_CATCH_UP_POLL_SECONDS)
-            remaining_seconds -= _CATCH_UP_POLL_SECONDS
+        if self.store.resource_version < version and len(self.store) >= _MIN_OBJECTS_FOR_REPLAY:
+            with suppress(SandberthError, TimeoutError):
+                await self._replay_until(version)
+        if self.store.resource_version < version:
+            await self.read()
+
+    async def _replay_until(self, version: int) -> None:
+        """Open a second, short watch, because the first may lag, or get no bookmark for a minute."""
+        if self._position is None:
+            return
+        lines = self._open_watch(self._position, timeout_seconds=_REPLAY_SECONDS)
+        async with asyncio.timeout(_REPLAY_SECONDS), aclosing(lines):
+            async for line in lines:
+                if line:
+                    self._apply_event(line)
+                if self.store.resource_version >= version:
+                    return
 
     def seconds_since_activity(self) -> float:
         """Return the time since the last watch line, list or error response."""
@@ -217,21 +230,34 @@ class Informer(Generic[T]):
         items: list[T] = []
         params: dict[str, str | int] = {**self._params, "limit": self._page_size}
         passed = self.store.resource_version
+        restore = RestoreCheck(self.store, self.path)
         while True:
             page = await self._page(params)
             self._active_at = self._clock()
-            decoded = (self._decoded_or_known(bytes(raw)) for raw in page.items or ())
+            decoded = (self._listed_item(raw) for raw in page.items or ())
             items += (item for item in decoded if item is not None)
             if not page.metadata.continue_token:
                 break
             params["continue"] = page.metadata.continue_token
-        self.store.replace(items, self._checked_version(page, passed))
+        version = self._checked_version(page, passed)
+        for item in items:
+            restore.check(self.store.key_of(item))
+        self.store.replace(items, version)
         self.lists += 1
         self.obstacle = None
         self._failing_since = None
         self.is_unserved = False
         self._synced.set()
         return page.metadata.resource_version
+
+    def _listed_item(self, raw: msgspec.Raw) -> T | None:
+        """Reuse the cached object if it is unchanged, so that a new list does not double the cache."""
+        with suppress(msgspec.MsgspecError):
+            key = raw_key(raw)
+            cached = self.store.get(key.uid)
+            if cached is not None and self.store.key_of(cached) == key:
+                return cached
+        return self._decoded_or_known(bytes(raw))
 
     async def _page(self, params: Params, *, timeout_seconds: float = _LIST_SECONDS) -> Page:
         content = await self._client.list(self.path, params, timeout_seconds=timeout_seconds)
@@ -259,30 +285,29 @@ class Informer(Generic[T]):
     def _checked_version(self, page: Page, passed: int) -> int:
         """Return a list's resourceVersion. Raises WentBack if it is below `passed`, which the cache had reached."""
         version = _number(page.metadata.resource_version)
-        if version < passed:
-            raise WentBack(
-                f"The API server went back from version {passed} to {version} of {self.path}, "
-                "as after a restore of etcd: the cache is no longer valid."
-            )
+        check_version(self.path, version, known=passed)
         return version
 
-    async def _watch(self, position: str) -> None:
-        """Follow the changes after `position` until the server ends the watch."""
+    def _open_watch(self, position: str, *, timeout_seconds: int) -> AsyncGenerator[bytes, None]:
         params: dict[str, str | int] = {
             **self._params,
             "resourceVersion": position,
             "allowWatchBookmarks": "true",
-            "timeoutSeconds": self._rng.randint(240, 300),
+            "timeoutSeconds": timeout_seconds,
         }
+        return self._client.watch_lines(self.path, params, idle_seconds=self._idle_seconds)
+
+    async def _watch(self, position: str) -> None:
+        """Follow the changes after `position` until the server ends the watch."""
         opened_at = self._clock()
-        lines = self._client.watch_lines(self.path, params, idle_seconds=self._idle_seconds)
+        lines = self._open_watch(position, timeout_seconds=self._rng.randint(240, 300))
         events = 0
         try:
             async with aclosing(lines):
                 async for line in lines:
                     self._active_at = self._clock()
                     if line:
-                        self._apply_event(line)
+                        self._position = self._apply_event(line)
                         events += 1
         finally:
             was_short = self._clock() - opened_at < _SHORT_WATCH_SECONDS
@@ -294,8 +319,8 @@ class Informer(Generic[T]):
         if was_short:
             await asyncio.sleep(watch_pause(1, self._rng))
 
-    def _apply_event(self, line: bytes) -> None:
-        """Apply one watch event to the store, and remember its resourceVersion for resuming the watch."""
+    def _apply_event(self, line: bytes) -> str:
+        """Apply one watch event to the store, and return its resourceVersion."""
         try:
             event = _EVENTS.decode(line)
             content = bytes(event.object)
@@ -312,7 +337,7 @@ class Informer(Generic[T]):
             elif not self.store.has_seen(key) and (item := self._decoded_or_known(content)) is not None:
                 self.store.observe(item)
         self.store.bookmark(version)
-        self._position = header.resource_version
+        return header.resource_version
 
     def _decoded_or_known(self, content: bytes) -> T | None:
         """Return the decoded object, or its cached version if decoding fails.

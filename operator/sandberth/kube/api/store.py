@@ -84,6 +84,10 @@ class Store(Generic[T]):
         """Return whether the cache has already seen this version of the object, a later version, or its deletion."""
         return key.resource_version <= (self._versions.get(key.uid) or self._tombstones.get(key.uid, 0))
 
+    def known_versions(self) -> dict[str, int]:
+        """Return the newest resourceVersion by UID, also for recently deleted objects."""
+        return self._tombstones | self._versions
+
     def subscribe(self, listener: Listener[T]) -> None:
         """Call `listener(old, new)` at each change from now on."""
         self._listeners.append(listener)

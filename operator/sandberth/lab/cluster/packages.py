@@ -57,8 +57,11 @@ PACKAGES = {
     "kubeadm": _NODE,
     "helm": _HELM,
 }
-# Disable WatchList, because its initial list would never end: the downloaded etcd sends no progress notifications.
-PACKAGE_FLAGS = {"kube-apiserver": ("--feature-gates=WatchList=false",)}
+# Unlike the etcd of a current cluster, this one is too old for the API server to request progress notifications.
+PACKAGE_FLAGS = {
+    "kube-apiserver": ("--feature-gates=WatchList=false",),  # Its initial list waits for one.
+    "etcd": ("--experimental-watch-progress-notify-interval=250ms",),  # So does a new leader of a large cluster.
+}
 
 
 def packages_fit() -> bool:
