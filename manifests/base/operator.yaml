@@ -18,6 +18,7 @@ spec:
       serviceAccountName: sandberth-operator
       automountServiceAccountToken: false  # the API server would extend that token to a year
       enableServiceLinks: false  # a Service's variables could collide with our options
+      # It may preempt Sandboxes. Otherwise a full cluster would have no operator once its node is lost.
       priorityClassName: system-cluster-critical
       terminationGracePeriodSeconds: 10
       affinity:

@@ -52,7 +52,8 @@ def examine_installation(
     from sandberth.cli.doctor.checks.installation import Unread  # noqa: PLC0415
     from sandberth.cli.doctor.checks.kubelets import check_kubelets  # noqa: PLC0415
     from sandberth.cli.doctor.checks.objects import skipped  # noqa: PLC0415
-    from sandberth.cli.doctor.checks.reading import read_installation  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.reading import read_installation, read_live_pods  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.rollouts import check_rollouts  # noqa: PLC0415
     from sandberth.cli.doctor.checks.shipped import shipped  # noqa: PLC0415
 
     wanted = shipped(namespace)
@@ -62,6 +63,7 @@ def examine_installation(
     async def question(client: "Client") -> list["Finding"]:
         installation = await read_installation(client, namespace, wanted)
         found = examine(installation, wanted, datetime.now(UTC))
+        found += check_rollouts(installation, await read_live_pods(client, namespace))
         nodes = installation.nodes
         if installation.local_pids:
             return found  # Its kubelets are simulated.

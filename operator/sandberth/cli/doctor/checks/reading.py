@@ -2,9 +2,13 @@
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, TypeVar
 
+import msgspec
+
 from sandberth.cli.doctor.checks.installation import Installation, Object, Right, Unread
+from sandberth.cli.doctor.checks.rollouts import LivePods
 from sandberth.cli.doctor.checks.shipped import POOL_CRD, Shipped
 from sandberth.kube import names
 from sandberth.kube.api.client import Client, decoded
@@ -23,7 +27,7 @@ from sandberth.kube.api.paths import (
     pool_path,
     sandbox_path,
 )
-from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.poddecoding import convert_pod, decode_pod
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.lab.cluster.running import programs_of_cluster
 
@@ -84,6 +88,21 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         live_pods=() if isinstance(found["vpc_cni"], Unread) else await _or_unread(_pod_metadata(client, _LIVE)),
         **found,
     )
+
+
+async def read_live_pods(client: Client, namespace: str) -> LivePods | Unread:
+    async def read() -> LivePods:
+        own = await list_objects(client, pod_path(namespace), _LIVE)
+        if not own:
+            return LivePods()  # Nothing can be rolled out, so spare the long list.
+        everywhere = []
+        async for page in pages(client, pod_path(), _LIVE):
+            for raw in page.items or ():
+                with suppress(msgspec.MsgspecError, ValueError):  # One odd Pod must not stop all checks.
+                    everywhere.append(decode_pod(bytes(raw)))
+        return LivePods(everywhere, own)
+
+    return await _or_unread(read())
 
 
 async def _definition_names(client: Client) -> list[str]:
