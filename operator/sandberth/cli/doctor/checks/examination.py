@@ -5,6 +5,7 @@ from datetime import datetime
 from sandberth.cli.doctor.checks.coverage import check_coverage, check_zombies
 from sandberth.cli.doctor.checks.descheduler import check_descheduler
 from sandberth.cli.doctor.checks.finding import Finding
+from sandberth.cli.doctor.checks.finished import check_finished
 from sandberth.cli.doctor.checks.installation import Installation
 from sandberth.cli.doctor.checks.network import check_network
 from sandberth.cli.doctor.checks.objects import (
@@ -45,5 +46,6 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
         *check_descheduler(installation),
         *check_waiting(installation, now),
         *check_stranded(installation),
+        *check_finished(installation),
         *check_pools(installation, now),
     ]
