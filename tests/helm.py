@@ -68,6 +68,20 @@ def kustomize(folder: Path) -> list[Object]:
     return list(yaml.safe_load_all(done.stdout))
 
 
+def write_overlay(folder: Path, *components: str, namespace: str = "", checkout: Path = ROOT) -> Path:
+    """Write an overlay of the base into `folder`, as the manual describes it, and return the folder."""
+    manifests = os.path.relpath(checkout / "manifests", folder.resolve())
+    overlay: Object = {
+        "resources": [f"{manifests}/base"],
+        "components": [f"{manifests}/components/{each}" for each in components],
+    }
+    if namespace:
+        overlay |= {"namespace": namespace, "transformers": [f"{manifests}/transformers/namespace"]}
+    folder.mkdir(exist_ok=True)
+    (folder / "kustomization.yaml").write_text(yaml.safe_dump(overlay))
+    return folder
+
+
 def by_name(objects: Iterable[Object]) -> dict[str, Object]:
     """Return objects by kind and name, without labels and Helm-only fields. Names must be unique."""
     found: dict[str, Object] = {}

@@ -1,17 +1,14 @@
 # kube-scheduler reads this only when it starts.
+# resourceNamespace must stay last, because transformers/namespace replaces everything after it.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: sandberth-scheduler
   namespace: sandberth-system
 data:
-  config.yaml: |
+  config.yaml: |-
     apiVersion: kubescheduler.config.k8s.io/v1
     kind: KubeSchedulerConfiguration
-    leaderElection:
-      leaderElect: true
-      resourceName: sandberth-scheduler  # the default is the Lease of the cluster's scheduler
-      resourceNamespace: sandberth-system
     profiles:
     - schedulerName: sandberth
       plugins:
@@ -30,3 +27,7 @@ data:
       nodeCacheCapable: true
       httpTimeout: 200ms  # a hanging extender delays each Pod by this
       ignorable: true
+    leaderElection:
+      leaderElect: true
+      resourceName: sandberth-scheduler  # the default is the Lease of the cluster's scheduler
+      resourceNamespace: sandberth-system

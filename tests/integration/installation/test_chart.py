@@ -17,7 +17,7 @@ from sandberth.cli.doctor.checks.objects import OLDEST_MINOR
 from sandberth.cli.root import app
 from sandberth.flags import KEYS, Flags, read, read_configmap
 from sandberth.kube import names
-from tests.helm import CHART, KEEP, ROOT, Helm, Object, by_name, kustomize, labels
+from tests.helm import CHART, KEEP, ROOT, Helm, Object, by_name, kustomize, labels, write_overlay
 
 pytestmark = pytest.mark.integration
 
@@ -29,6 +29,8 @@ API = {"reporter": {"source": "api"}}
 SCHEDULER = {"scheduler": {"enabled": True}}
 AUTOSCALER = {"nodeAutoscaler": {"enabled": True}}
 OPERATOR = "Deployment/sandberth-operator"
+# In reverse order, api-reporter deletes the DaemonSet only after the others have patched it.
+COMPONENTS = sorted((folder.name for folder in (ROOT / "manifests/components").iterdir()), reverse=True)
 TAG_OF_MANIFESTS = "--set=image.tag=dev"
 
 
@@ -86,6 +88,24 @@ def test_chart_renders_the_same_objects_as_kustomize(
     mine = labels(rendered)
     assert all(each.items() <= mine[name].items() for name, each in labels(expected).items())
     assert {each["app.kubernetes.io/managed-by"] for each in mine.values()} == {"Helm"}
+
+
+@pytest.mark.parametrize("components", [[], COMPONENTS], ids=["base", "all-components"])
+def test_overlay_for_another_namespace_replaces_every_mention_of_the_default_one(tmp_path, components):
+    usual = json.dumps(kustomize(write_overlay(tmp_path, *components)))
+    expected = by_name(json.loads(usual.replace(names.NAMESPACE, "elsewhere")))
+    variable = {"name": "SANDBERTH_NAMESPACE", "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}}}
+    for name in expected.keys() & {OPERATOR, "Deployment/sandberth-scheduler"}:
+        container = expected[name]["spec"]["template"]["spec"]["containers"][0]
+        container.setdefault("env", []).insert(0, variable)
+
+    moved = by_name(kustomize(write_overlay(tmp_path, *components, namespace="elsewhere")))
+
+    for name, each in moved.items():
+        if "namespace" not in expected[name]["metadata"]:
+            # Kustomize gives a namespace to cluster-scoped kinds that it does not know, and the API server drops it.
+            each["metadata"].pop("namespace", None)
+    assert moved == expected
 
 
 def test_helm_lint_reports_no_warning_or_error(helm: Helm) -> None:
