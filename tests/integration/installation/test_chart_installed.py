@@ -1,10 +1,11 @@
-"""Tests installing, upgrading and removing a Helm release on a real API server. kwok simulates the Pods.
+"""Tests installing, upgrading and removing a Helm release or an overlay on a real API server with simulated Pods.
 
 These tests have their own cluster, because an uninstall can remove cluster-wide CRDs and policies.
 """
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -15,12 +16,14 @@ import pytest
 import yaml
 
 from sandberth import __version__
+from sandberth.flags import INSTALLED_ANNOTATION
 from sandberth.kube import names
 from sandberth.lab.cluster.kind.image import DEFAULT_TAG
 from sandberth.lab.cluster.local import LocalCluster
 from tests import documents
-from tests.helm import CHART, RELEASE, ROOT, Helm, kustomize
-from tests.integration.support.applying import a_sandbox, an_image_spec, wait_for_policies
+from tests.helm import CHART, RELEASE, ROOT, Helm, kustomize, write_overlay
+from tests.integration.support.applying import a_sandbox, an_image_spec, refusal, refusal_of, wait_for_policies
+from tests.integration.support.cli import run_command
 from tests.integration.support.harness import Objects, operator_program, wait_for
 from tests.integration.support.release import CHART_PACKAGE, make_release
 
@@ -88,6 +91,80 @@ def data(kubectl: Kubectl, namespace: str) -> dict[str, str]:
 def put_flag(kubectl: Kubectl, namespace: str, **values: str) -> None:
     patch = json.dumps({"data": {key.replace("_", "-"): value for key, value in values.items()}})
     kubectl("patch", "configmap", names.FLAGS_CONFIGMAP, "-n", namespace, "--type=merge", "-p", patch)
+
+
+def doctor_problems(cluster: LocalCluster, namespace: str, *checks: str) -> list[dict[str, str]]:
+    report = json.loads(run_command(cluster.kubeconfig, "doctor", "-n", namespace, "-o", "json").stdout)
+    return [each for each in report["findings"] if each["check"] in checks and each["severity"] != "ok"]
+
+
+def test_overlay_for_another_namespace_accepts_sandboxes_and_restricts_its_own_operator(
+    chart_cluster, kubectl, objects, tmp_path
+):
+    namespace = "moved"
+    components = ("api-reporter", "flow-control", "network-policy", "node-autoscaler", "scheduler")
+    overlay = str(write_overlay(tmp_path, *components, namespace=namespace))
+    operator = objects.impersonating(f"system:serviceaccount:{namespace}:{names.OPERATOR_SERVICE_ACCOUNT}")
+    configmap = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "other", "namespace": "default"}}
+
+    kubectl("apply", "-k", overlay)
+    try:
+        kubectl("wait", "--for=condition=Established", "crd/sandboxes.sandberth.dev")
+        wait_for_policies(objects)
+
+        assert refusal_of(objects, "default", an_image_spec()) == ""
+        assert "the operator may create only" in refusal(lambda: operator.create(configmap, dry_run="All"))
+        assert doctor_problems(chart_cluster, namespace, "admission", "rights") == []
+    finally:
+        kubectl("delete", "-k", overlay, "--ignore-not-found")
+
+
+def test_helm_upgrades_and_rolls_back_after_the_operator_the_flags_command_and_doctors_advice(
+    chart_cluster, helm, kubectl, objects, *, shell, tmp_path
+):
+    namespace = "one-writer"
+    where = f"--namespace={namespace}"
+    older = shutil.copytree(CHART, tmp_path / "older")
+    crd = older / "files/crds/sandboxes.sandberth.dev.yaml"
+    crd.write_text(crd.read_text().replace("Address of its Pod", "An older description"))
+    values = {"crds": {"keep": False}, "flags": {"best-of-k-sample-size": 5}}
+    helm.with_values(("install", RELEASE, str(older)), values, where, "--create-namespace")
+    operator = operator_program(chart_cluster, tmp_path, namespace=namespace)
+
+    def flags(*arguments):
+        return run_command(chart_cluster.kubeconfig, "flags", *arguments, where)
+
+    def wait_until_published(key, value):
+        status = ("ConfigMap", names.FLAGS_STATUS_CONFIGMAP, namespace)
+        wait_for(lambda: objects.get(*status).get("data", {}).get(key) == value, what=f"{key}={value}")
+
+    try:
+        operator.restart()
+        replacement = ("configmap", names.FLAGS_CONFIGMAP, where, "--from-literal=best-of-k-alpha=60")
+        kubectl("replace", "-f", "-", input=kubectl("create", *replacement, "--dry-run=client", "-o=yaml").stdout)
+        wait_until_published("best-of-k-alpha", "60")
+        helm("upgrade", RELEASE, str(older), where, "--reset-then-reuse-values", "--set=nodeAutoscaler.enabled=true")
+        wait_until_published("best-of-k-target-load", "75")
+
+        (outdated,) = doctor_problems(chart_cluster, namespace, "crds")
+        shell(outdated["fix"].partition(" (")[0])
+        assert doctor_problems(chart_cluster, namespace, "crds") == []
+
+        annotations = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, namespace)["metadata"]["annotations"]
+        edited = {INSTALLED_ANNOTATION: annotations[INSTALLED_ANNOTATION].replace("load=75", "load=60")}
+        objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"metadata": {"annotations": edited}}, namespace)
+        wait_until_published("best-of-k-target-load", "60")
+        assert flags("set", "best-of-k-alpha=61").stderr == ""
+        assert "sandberth flags unset best-of-k-sample-size" in flags("set", "best-of-k-sample-size=7").stderr
+        flags("unset", "best-of-k-target-load", "best-of-k-sample-size")
+        wait_until_published("best-of-k-target-load", "75")
+
+        helm("rollback", RELEASE, "1", where)
+        wait_until_published("best-of-k-target-load", "0")
+        assert data(kubectl, namespace) == {"best-of-k-alpha": "61", "best-of-k-sample-size": "5"}
+    finally:
+        operator.kill()
+        helm("uninstall", RELEASE, where, *WAIT)
 
 
 def test_helm_release_installs_upgrades_and_uninstalls_and_the_upgrade_keeps_manually_set_flags(

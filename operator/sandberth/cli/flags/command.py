@@ -255,6 +255,21 @@ def _apply(
             typer.echo(f"sandberth: {key} has no effect: {reason}", err=True)
         elif key not in was_inactive:
             typer.echo(f"sandberth: {key} becomes inactive: {reason}", err=True)
+    _warn_about_chart_values(before, changes)
+
+
+def _warn_about_chart_values(before: State, changes: Mapping[str, str | None]) -> None:
+    from sandberth.kube.resources.helmrelease import keys_set_by_helm  # noqa: PLC0415
+
+    if before.body is None:
+        return
+    for key in sorted(keys_set_by_helm(before.body) & changes.keys()):
+        if changes[key] == before.data.get(key):
+            continue
+        message = f"the chart value flags.{key} also sets this flag, so make a lasting change there"
+        if changes[key] is not None:
+            message += f"; Helm 4 cannot upgrade or roll back until you run `sandberth flags unset {key}`"
+        typer.echo(f"sandberth: warning: {message}", err=True)
 
 
 def _annotation_changes(state: State, changes: Mapping[str, str | None]) -> dict[str, str]:
@@ -300,7 +315,9 @@ async def _write_changes(
                 patch: dict[str, Any] = {"metadata": metadata, "data": data}
                 if state.body.get("binaryData"):  # A ConfigMap must not have the same key in data and binaryData.
                     patch["binaryData"] = dict.fromkeys(data)
-                await client.patch(path, patch, params=params)
+                patched = await client.patch(path, patch, params=params)
+                if annotations and not dry_run:
+                    await _leave_annotation_to_helm(client, patched, state.backup_lines)
         except ApiError as error:
             if state.body is None and error.is_absence:
                 message = f"there is no namespace {namespace}; where is Sandberth installed (--namespace)?"
@@ -311,6 +328,22 @@ async def _write_changes(
         else:
             return state
     raise NoAnswer(f"ConfigMap {namespace}/{names.FLAGS_CONFIGMAP} keeps changing: {last.message}")
+
+
+async def _leave_annotation_to_helm(client: "Client", flags: Mapping[str, Any], backup_lines: str) -> None:
+    """Remove a fully restored annotation from a Helm release, so that this command does not remain its manager.
+
+    It had to be restored first, because running programs keep the last values that they saw in it.
+    """
+    from sandberth.flags import INSTALLED_ANNOTATION  # noqa: PLC0415
+    from sandberth.kube.api.paths import configmap_path  # noqa: PLC0415
+    from sandberth.kube.resources.flagedits import edited_flags  # noqa: PLC0415
+    from sandberth.kube.resources.helmrelease import helm_release_of  # noqa: PLC0415
+
+    if helm_release_of(flags) is None or edited_flags(flags, backup_lines):
+        return
+    path = configmap_path(flags["metadata"]["namespace"], names.FLAGS_CONFIGMAP)
+    await client.patch(path, {"metadata": {"annotations": {INSTALLED_ANNOTATION: None}}})
 
 
 async def _state(client: "Client", namespace: str) -> State:

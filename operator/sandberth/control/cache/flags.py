@@ -80,6 +80,11 @@ class FlagSource:
         is_outdated = body is None and self.version != version_before
         if not is_outdated:
             self.observe(body)
+        # Without the annotation the backup applies, as it would after a restart.
+        is_annotated = INSTALLED_ANNOTATION in annotations_of(self.configmap)
+        if not is_annotated and backup_lines and backup_lines != self.installed_lines:
+            self.installed_lines = backup_lines
+            self._apply(self.configmap)
         # An upgrade changes the annotation just before its backup, so comparing them at each event would warn falsely.
         self._edited = edited_flags(self.configmap, backup_lines)
         self._report_problems(self.configmap, self._reading)
@@ -95,6 +100,9 @@ class FlagSource:
             if version <= self.version:
                 return
             self.version = version
+        self._apply(body)
+
+    def _apply(self, body: Mapping[str, Any] | None) -> None:
         self.installed_lines = annotations_of(body).get(INSTALLED_ANNOTATION, self.installed_lines)
         last_good = self._state.flags if self.is_read else None
         reading = read_configmap(body, last_good, installed_lines=self.installed_lines)

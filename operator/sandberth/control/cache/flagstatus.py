@@ -1,7 +1,8 @@
 """Publishes the flags in force, and restores the flags ConfigMap's annotation of the values chosen at installation.
 
 Only the leader publishes. The annotation is restored because versions before 0.2.0, of both the operator and the
-commands, look for the installed values only there.
+commands, look for the installed values only there. In a Helm release it is left for the next upgrade or rollback to
+restore, which would fail if the operator had become its manager.
 """
 
 import asyncio
@@ -14,6 +15,7 @@ from sandberth.flags import INSTALLED_ANNOTATION, annotations_of
 from sandberth.kube import names
 from sandberth.kube.api.installedflags import read_optional_configmap
 from sandberth.kube.api.retries import pause_after
+from sandberth.kube.resources.helmrelease import helm_release_of
 
 LOG = logging.getLogger(__name__)
 # This annotation tells readers of the flags ConfigMap about the flag values chosen at installation. Replacing the
@@ -52,7 +54,9 @@ async def _publish(state: State, source: FlagSource) -> bool:
     status = await read_optional_configmap(state.api.client, namespace, names.FLAGS_STATUS_CONFIGMAP)
     if status is None:
         return False
-    await _restore_installed_annotation(state, source)
+    # A replaced flags ConfigMap has also lost Helm's annotations, so look at the status ConfigMap.
+    if helm_release_of(status) is None:
+        await _restore_installed_annotation(state, source)
     values = state.flags.in_force()
     inactive = [f"{key}: {reason}" for key, reason in state.flags.inactive().items()]
     published = status.get("data") or {}

@@ -50,7 +50,7 @@ def sandbox_refusals(sandbox: Sandbox, allowed_host_features: frozenset[str] = f
     found = refusals(sandbox.spec, allowed_host_features)
     found += [
         f"{field.path} is missing, although the annotation {field.annotation} requires it; "
-        "an older CRD drops the field, so apply the CRDs of this version"
+        "an older CRD drops the field, so apply the CRDs of this version (with Helm, upgrade the release)"
         for field in lost_fields(sandbox)
     ]
     return [*found, *_reserved_keys("metadata", sandbox.labels, annotations)]

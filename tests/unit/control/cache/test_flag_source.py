@@ -2,12 +2,14 @@
 
 import json
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
 from sandberth.control.cache.flags import FlagSource
 from sandberth.control.dashboard.page import Page
 from sandberth.control.dashboard.pagedata import Queues
+from sandberth.flags import INSTALLED_ANNOTATION
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from tests.unit.fake_api import Harness
@@ -68,6 +70,20 @@ async def test_configmap_with_another_name_or_namespace_does_not_change_the_flag
     source.observe_deletion(a_configmap(10, **other))
 
     assert harness.state.flags.best_of_k_alpha == 10
+
+
+async def test_resync_returns_to_the_backup_once_an_edited_annotation_is_gone(harness, source) -> None:
+    edited = a_configmap(5)
+    edited["metadata"]["annotations"] = {INSTALLED_ANNOTATION: "best-of-k-alpha=7"}
+    source.observe(edited)
+    source.observe(a_configmap(6))
+    harness.state.api = api = AsyncMock()
+    api.get.return_value = a_configmap(6)
+    api.client.get.return_value = {"data": {"best-of-k-alpha": "20"}}
+
+    await source.read()
+
+    assert harness.state.flags.best_of_k_alpha == 20
 
 
 class EventApi:

@@ -1,7 +1,9 @@
 """Checks the Kubernetes version and the installed CRDs, admission policies and RBAC permissions."""
 
+import re
 from collections.abc import Iterator, Mapping
 
+from sandberth.cli.doctor.checks.advice import crd_advice, install_advice
 from sandberth.cli.doctor.checks.finding import Finding, Severity, error, ok, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of
 from sandberth.cli.doctor.checks.shipped import (
@@ -16,8 +18,7 @@ from sandberth.cli.doctor.checks.shipped import (
 from sandberth.kube import names
 
 OLDEST_MINOR = 33
-INSTALL = "apply your overlay, or helm upgrade --install (docs/install.md)"
-_APPLY_CRDS = "kubectl apply -k crds (docs/upgrade.md)"
+_ACCOUNT_NAMESPACE = re.compile(r"system:serviceaccount:([a-z0-9-]+):sandberth-")
 # Maps each optional admission policy to the end of the warning that `sandberth doctor` gives if it is missing.
 _OPTIONAL_POLICIES = {
     POOL_POLICY: "; it limits the permissions that the operator gets for warm pools",
@@ -51,6 +52,7 @@ def check_server(installation: Installation) -> Iterator[Finding]:
 
 def check_definitions(installation: Installation, shipped: Shipped) -> Iterator[Finding]:
     check = "crds"
+    fix = crd_advice(installation)
     for name, wanted in shipped.of("CustomResourceDefinition").items():
         found = installation.definitions[name]
         is_optional = name == POOL_CRD
@@ -58,14 +60,12 @@ def check_definitions(installation: Installation, shipped: Shipped) -> Iterator[
         effect = ", so warm pools are off" if is_optional else ""
         if isinstance(found, Unread):
             yield (
-                finding(check, f"{name} is not installed{effect}", _APPLY_CRDS)
-                if found.is_absent
-                else skipped(check, found)
+                finding(check, f"{name} is not installed{effect}", fix) if found.is_absent else skipped(check, found)
             )
         elif condition_of(found, "Established").get("status") != "True":
             yield finding(check, f"{name} is not served{effect}", f"kubectl describe crd {name}")
         elif not contained(_schemas(wanted), _schemas(found)):
-            yield warning(check, f"{name} does not match this version", _APPLY_CRDS)
+            yield warning(check, f"{name} does not match this version", fix)
         else:
             yield ok(check, f"{name} is installed, as in this version")
 
@@ -90,7 +90,9 @@ def _schemas(definition: Object) -> Mapping[str, object]:
 
 def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Finding]:
     check = "admission"
+    fix = install_advice(installation, "admissionPolicies.enabled=true")
     good = []
+    by_wrong_namespace: dict[str, list[str]] = {}
     for name, wanted in shipped.of("ValidatingAdmissionPolicy").items():
         policy = installation.policies[name]
         binding = installation.bindings.get(name)
@@ -101,23 +103,49 @@ def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Fin
         if unread is not None:
             lacks = f"policy {name} is not installed" if policy is unread else f"policy {name} is not bound"
             yield (
-                finding(check, f"{lacks}, so it is not enforced{effect}", INSTALL)
+                finding(check, f"{lacks}, so it is not enforced{effect}", fix)
                 if unread.is_absent
                 else skipped(check, unread)
             )
         elif isinstance(policy, Mapping) and isinstance(binding, Mapping):
             if "Deny" not in (binding["spec"].get("validationActions") or ()):
                 yield finding(
-                    check, f"policy {name} does not deny anything: its binding lacks the Deny action{effect}", INSTALL
+                    check, f"policy {name} does not deny anything: its binding lacks the Deny action{effect}", fix
                 )
+            elif others := _namespaces_named(policy, binding) - {installation.namespace}:
+                by_wrong_namespace.setdefault(min(others), []).append(name)
             elif not (
                 contained(wanted["spec"], policy["spec"]) and contained(wanted_binding.get("spec"), binding["spec"])
             ):
-                yield warning(check, f"policy {name} does not match this version", INSTALL)
+                yield warning(check, f"policy {name} does not match this version", fix)
             else:
                 good.append(name)
+    for namespace, policies in by_wrong_namespace.items():
+        yield _wrong_namespace(installation, namespace, policies)
     if good:
         yield ok(check, f"in force, as in this version: {', '.join(good)}")
+
+
+def _namespaces_named(policy: Object, binding: Object) -> set[str]:
+    """Return the namespaces in which a policy expects Sandberth: those of its ServiceAccounts and its parameter."""
+    found = set(_ACCOUNT_NAMESPACE.findall(str(policy["spec"])))
+    parameter_kind = policy["spec"].get("paramKind", {}).get("kind")
+    parameter_name = binding["spec"].get("paramRef", {}).get("name")
+    if parameter_kind == "Namespace" and parameter_name:
+        found.add(parameter_name)
+    return found
+
+
+def _wrong_namespace(installation: Installation, named: str, policies: list[str]) -> Finding:
+    add_transformer = "add manifests/transformers/namespace to your overlay (docs/install.md#in-another-namespace)"
+    fix = install_advice(installation, without_helm=add_transformer)
+    if isinstance(installation.operator, Unread):
+        fix = f"use --namespace {named} if Sandberth is there; if not, {fix}"
+    message = (
+        f"policies name the namespace {named} instead of {installation.namespace}, "
+        f"so they restrict the wrong ServiceAccounts or reject Sandboxes: {some(policies)}"
+    )
+    return error("admission", message, fix)
 
 
 def check_rights(installation: Installation) -> Iterator[Finding]:
@@ -135,7 +163,8 @@ def check_rights(installation: Installation) -> Iterator[Finding]:
             finding = error if is_essential else warning
             effect = "" if is_essential else f", so {' and '.join(effects)}"
             texts = [right.text for right in sorted(lacking, key=lambda right: bool(effect_of_lacking(right)))]
-            yield finding(check, f"{account} may not {some(texts)}{effect}", f"{INSTALL}; the roles are in {file}")
+            fix = f"{install_advice(installation)}; the roles are in {file}"
+            yield finding(check, f"{account} may not {some(texts)}{effect}", fix)
         else:
             count = sum(right.account == account for right in rights)
             yield ok(check, f"{account} has all of its {count} permissions")

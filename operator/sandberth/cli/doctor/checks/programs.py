@@ -4,12 +4,14 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from sandberth import __version__
+from sandberth.cli.doctor.checks.advice import install_advice
 from sandberth.cli.doctor.checks.finding import Finding, error, ok, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, image_of, image_version, instant
-from sandberth.cli.doctor.checks.objects import INSTALL, skipped
+from sandberth.cli.doctor.checks.objects import skipped
 from sandberth.core.wording import counted
 from sandberth.kube import names
 from sandberth.kube.api.operatorpod import setting_of
+from sandberth.kube.resources.helmrelease import helm_release_of
 
 _STALE_LEASES = 2  # A Lease counts as expired only after this many lease durations, to allow for clock skew.
 
@@ -24,11 +26,12 @@ def check_operator(installation: Installation, now: datetime) -> Iterator[Findin
             yield skipped(check, operator)
         elif isinstance(installation.lease, Unread):
             missing = f"there is neither a Deployment nor a Lease {names.OPERATOR_SERVICE_ACCOUNT} in {where}"
-            fix = f"{INSTALL}; use --namespace if it is installed elsewhere"
+            fix = f"{install_advice(installation)}; use --namespace if it is installed elsewhere"
             yield _check_process(check, installation, f"{missing}: cannot determine whether an operator runs", fix)
             return
     else:
-        yield check_replicas(check, operator, f"kubectl -n {where} get pods; {logs}")
+        replicas = 1 if _is_without_election(operator) else 2
+        yield check_replicas(check, operator, f"kubectl -n {where} get pods; {logs}", f"operator.replicas={replicas}")
         yield from _version(check, operator)
         if _is_without_election(operator):
             yield from _sole_leader(operator)
@@ -46,12 +49,15 @@ def _check_process(program: str, installation: Installation, missing: str, fix: 
     return warning(program, f"the local cluster runs no {program}", start)
 
 
-def check_replicas(check: str, workload: Object, fix: str) -> Finding:
+def check_replicas(check: str, workload: Object, fix: str, *chart_values: str) -> Finding:
+    """Check a Deployment. `chart_values` scale it up from zero, if Helm has installed it."""
     wanted = int(workload["spec"].get("replicas") or 0)
     ready = int((workload.get("status") or {}).get("readyReplicas") or 0)
     image = image_of(workload)
     if wanted == 0:
-        return error(check, f"it is scaled to 0 replicas ({image})", "kubectl scale it up again")
+        release = helm_release_of(workload)
+        scale_up = "kubectl scale it up again" if release is None else release.upgrade_command(*chart_values)
+        return error(check, f"it is scaled to 0 replicas ({image})", scale_up)
     if ready == 0:
         return error(check, f"0 of {counted(wanted, 'replica')} ready ({image})", fix)
     if ready < wanted:
@@ -104,7 +110,8 @@ def check_reporters(installation: Installation) -> Iterator[Finding]:
     api = installation.api_reporter
     if isinstance(daemons, Unread) and isinstance(api, Unread):
         if daemons.is_absent and api.is_absent:
-            yield _check_process("reporter", installation, f"there is no reporter in {where}", INSTALL)
+            fix = install_advice(installation)
+            yield _check_process("reporter", installation, f"there is no reporter in {where}", fix)
         else:
             yield skipped("reporter", daemons if daemons.is_forbidden else api)
         return

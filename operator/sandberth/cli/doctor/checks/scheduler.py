@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 from datetime import datetime
 
+from sandberth.cli.doctor.checks.advice import install_advice
 from sandberth.cli.doctor.checks.finding import Finding, Severity, error, ok, some
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, image_version, instant
 from sandberth.cli.doctor.checks.objects import skipped
@@ -12,6 +13,7 @@ from sandberth.cli.doctor.checks.waiting import LONG_SECONDS
 from sandberth.core.wording import counted
 from sandberth.kube import names
 from sandberth.kube.api.operatorpod import scheduler_inspector_hint
+from sandberth.kube.resources.helmrelease import helm_release_of
 
 _CHECK = "scheduler"
 # Kubernetes 1.34 is the first version that enables ResourceClaims and Pod-level resource requests by default.
@@ -28,6 +30,7 @@ def check_scheduler(installation: Installation, now: datetime) -> Iterator[Findi
     leader = check_lease(_CHECK, lease, "scheduler", now, fix)
     if isinstance(deployment, Unread):
         fix = "install manifests/components/scheduler (Helm: scheduler.enabled=true; local: cluster up --scheduler)"
+        fix = install_advice(installation, "scheduler.enabled=true", without_helm=fix)
         if not deployment.is_absent:
             yield skipped(_CHECK, deployment)
         # Without a Deployment, a live Lease means that the scheduler runs as a local process. Ignore an expired Lease,
@@ -35,7 +38,7 @@ def check_scheduler(installation: Installation, now: datetime) -> Iterator[Findi
         elif leader.severity is Severity.OK:
             yield leader
     else:
-        yield check_replicas(_CHECK, deployment, fix)
+        yield check_replicas(_CHECK, deployment, fix, "scheduler.replicas=2")
         if isinstance(lease, Unread) and lease.is_forbidden:
             leader = Finding(Severity.SKIPPED, _CHECK, leader.message, scheduler_inspector_hint(where))
         yield leader
@@ -68,8 +71,10 @@ def _check_image(deployment: Object, server: Object) -> Iterator[Finding]:
     repository = image.partition("@")[0].rpartition(":")[0]
     fix = (
         f"set the image to {repository}:{wanted[0]}: `images` in your overlay, "
-        f"or helm upgrade --set scheduler.kubeScheduler.tag={wanted[0]}"
+        f"or the chart value scheduler.kubeScheduler.tag={wanted[0]}"
     )
+    if release := helm_release_of(deployment):
+        fix = release.upgrade_command(f"scheduler.kubeScheduler.tag={wanted[0]}")
     if behind < 0:
         yield error(_CHECK, f"kube-scheduler {own[0]} is newer than the API server", fix)
     elif own_minor < _FIRST_WITH_RESOURCE_CLAIMS <= server_minor:

@@ -70,7 +70,7 @@ def lost_annotation(body: Object | None, installed_lines: str) -> Iterator[Findi
 
 def edited_defaults(body: Object | None, backup_lines: str) -> Iterator[Finding]:
     for key, message in edited_flags(body, backup_lines).items():
-        yield warning("flags", message, f"sandberth flags unset {key} restores the annotation")
+        yield warning("flags", message, f"sandberth flags unset {key} undoes an edit of the annotation")
 
 
 def stray_flags(found_in: str, installed_in: str) -> Finding:
