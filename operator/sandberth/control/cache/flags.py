@@ -23,6 +23,7 @@ from sandberth.flags import (
 from sandberth.kube import names
 from sandberth.kube.api.installedflags import read_backup
 from sandberth.kube.api.paths import configmap_path
+from sandberth.kube.api.restores import check_version
 from sandberth.kube.resources.flagedits import edited_flags
 
 LOG = logging.getLogger(__name__)
@@ -68,11 +69,13 @@ class FlagSource:
                 self.observe(event["object"])
 
     async def read(self) -> None:
-        """Read and apply the ConfigMap. Raises ApiError or Unreachable."""
+        """Read and apply the ConfigMap. Raises ApiError, Unreachable or WentBack."""
         version_before = self.version
         api = self._state.api
         namespace = self._state.settings.namespace
         body = await api.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
+        if body is not None:
+            check_version(names.FLAGS_CONFIGMAP, int(body["metadata"]["resourceVersion"]), known=version_before)
         backup_lines = await read_backup(api.client, namespace)
         if not self.installed_lines:
             self.installed_lines = backup_lines

@@ -14,6 +14,7 @@ from sandberth.control.cache.resync import Resync
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.kube.api.client import Client
+from sandberth.kube.api.restores import WentBack
 from tests.scripted_server import ScriptedServer, scripted_server, status
 
 
@@ -161,3 +162,28 @@ async def test_resync_completes_if_listing_sandboxpools_is_forbidden_or_their_cr
     await asyncio.wait_for(resync.read_all(), 60)
 
     assert (state.stores.has_pools, resync.obstacle, resync.access.is_rejected) == (False, None, False)
+
+
+@pytest.mark.parametrize("read", [Resync.read_all, Resync.run])
+@pytest.mark.parametrize("deleted", [False, True])
+async def test_restored_object_ends_the_resync(server, state, resync, monkeypatch, *, read, deleted):
+    monkeypatch.setattr("sandberth.control.cache.resync._RELIST_SETTLE_SECONDS", 0)
+    state.stores.observe_node(a_node("one", 20), deleted=deleted)
+    server.answer(a_list(a_node("one", 5), version=1000))
+    resync.note_relist("nodes")
+
+    with pytest.raises(WentBack):
+        await asyncio.wait_for(read(resync), 20)
+
+
+async def test_restored_flags_end_the_resync(server, state, monkeypatch):
+    monkeypatch.setattr("sandberth.control.cache.resync._RELIST_SETTLE_SECONDS", 0)
+    metadata = {"name": "sandberth-flags", "namespace": "sandberth-system", "uid": "flags"}
+    flags = FlagSource(state, lambda: None)
+    flags.observe({"metadata": metadata | {"resourceVersion": "20"}})
+    server.answer({"metadata": metadata | {"resourceVersion": "5"}})
+    resync = Resync(state, flags)
+    resync.note_relist("configmaps")
+
+    with pytest.raises(WentBack):
+        await asyncio.wait_for(resync.run(), 20)
