@@ -26,11 +26,12 @@ from tests.integration.support.node_group import a_sized_template, condition
 from tests.integration.support.pools import SMALL, Pool, settled_pod
 from tests.integration.support.sandboxes import KWOK_PREFIX, Sandboxes, simulate
 
-# The upgrade tests restore objects that an earlier release stored. All bound Pods among them are on NODE.
+# The upgrade tests restore objects that an earlier release stored. Their bound Pods are on NODE or BUSY_NODE.
 NODE = "node-0"
 OTHER_NODE = "node-1"
 FAILING_NODE = "node-2"
 AWAITED_NODE = "node-3"  # It does not exist, so the Pods that select it stay unbound.
+BUSY_NODE = "node-4"
 ASKS_FOR_NODES = ("--scheduler-after", "1")
 HOME = "released"
 OPERATORS_HOME = "sandberth-system"
@@ -40,7 +41,7 @@ POOLS = {"at-once": "AtOnce", "on-claim": "OnClaim"}
 CLOSED = {"isolated": "Isolated", "internet": "Internet"}
 ALLOWS_INTERNET = {"sandberth.dev/allow-internet": "true"}
 PHASES = ("pending", "starting", "running", "succeeded", "failed", "terminating")
-FLAGS = {"sandbox-placement-id-reconciliation": "true", "best-of-k-sample-size": "5"}
+FLAGS = {"sandbox-placement-id-reconciliation": "true", "best-of-k-sample-size": "5", "best-of-k-cpu-ceiling": "90"}
 ENVIRONMENT = [{"name": "A", "value": "b"}]
 LIFETIME = {"shutdownTime": "2999-01-01T00:00:00Z", "ttlSecondsAfterFinished": 3600}
 HELD_PENDING = {f"{KWOK_PREFIX}pending": "true"}
@@ -202,6 +203,28 @@ def add_evictions(objects):
     sandboxes.has_phase("Running")
 
 
+def overcommit_busy_node(objects):
+    """Add two Sandboxes whose sizes together exceed the CPUs of BUSY_NODE."""
+    sandboxes = a_home(objects, "busy")
+    for name in ("first", "second"):
+        sandboxes.apply(name, placement=on(BUSY_NODE), resources=SMALL["resources"] | {"cpu": 100})
+        sandboxes.has_phase("Running", name)
+
+
+def saturate_busy_node(objects):
+    """Write the usage of each Sandbox, as a reporter does only on a real kubelet."""
+    report = _status(objects, BUSY_NODE)["report"]
+    attempts = [line.split()[0] for line in report["sandboxes"]]
+    changes = {
+        "sequence": report["sequence"] + 1,
+        "used": {"cpu": "190"},
+        "sandboxCpu": dict.fromkeys(attempts, 95_000),
+        "sandboxMemory": dict.fromkeys(attempts, 2**25),
+    }
+    objects.patch("NodeCapacity", BUSY_NODE, {"status": {"report": changes}}, status=True)
+    wait_for(lambda: condition(_status(objects, BUSY_NODE), "CpuSaturated"), 40, f"{BUSY_NODE} is saturated")
+
+
 def evict(sandboxes):
     """Write the status of a Pod that its kubelet has evicted, and return the Pod's UID."""
     status = {"phase": "Failed", "reason": "Evicted", "message": "The node was low on resource: memory."}
@@ -220,23 +243,25 @@ def _add_pool(sandboxes, fields, *, start):
     wait_for(lambda: names.RESYNC_ANNOTATION not in str(objects.list("Pod", namespace)))
 
 
-def node_is_seen_as(objects, **view):
+def node_is_seen_as(objects, node=NODE, **view):
     """Wait until the NodeCapacity's `status.view` has these values. The operator writes it every ten seconds."""
-    wait_for(lambda: view.items() <= _status(objects).get("view", {}).items(), 40, f"{NODE} is seen as {view}")
+    wait_for(lambda: view.items() <= _status(objects, node).get("view", {}).items(), 40, f"{node} is seen as {view}")
 
 
 def record(folder):
     """Run this version's operator on a local cluster, and save the objects that it stores in `folder`."""
     with cluster_of_two_nodes() as cluster, TemporaryDirectory() as scratch:
         cluster.add_node(FAILING_NODE)
+        cluster.add_node(BUSY_NODE)
         objects = Objects(cluster, Path(scratch) / "cache.json")
-        objects.patch("ConfigMap", "sandberth-flags", {"data": FLAGS}, OPERATORS_HOME)
         operator = operator_program(cluster, Path(scratch), *ASKS_FOR_NODES, lease_duration="3s")
         reporter = reporter_program(cluster, Path(scratch), "--usage", "requests")
         try:
             operator.restart()
             reporter.start()
             wait_for(lambda: _status(objects).get("report"), what="a report")
+            overcommit_busy_node(objects)  # The CPU ceiling in FLAGS would prevent this.
+            objects.patch("ConfigMap", "sandberth-flags", {"data": FLAGS}, OPERATORS_HOME)
             fill(a_home(objects, HOME))
             add_pools_and_suspension(cluster, objects)
             add_networks(objects)
@@ -249,6 +274,9 @@ def record(folder):
             add_fractional_cpu(objects)
             reporter.process.send_signal(signal.SIGUSR1)
             node_is_seen_as(objects, sandboxes=18, unconfirmed=0)
+            node_is_seen_as(objects, BUSY_NODE, sandboxes=2, unconfirmed=0)
+            reporter.kill()
+            saturate_busy_node(objects)
         finally:
             reporter.kill()
             operator.kill()
@@ -258,7 +286,7 @@ def record(folder):
             "sandboxpools": objects.list("SandboxPool"),
             "sandboxes": objects.list("Sandbox"),
             "pods": objects.list("Pod"),
-            "nodecapacities": [objects.get("NodeCapacity", node) for node in (NODE, FAILING_NODE)],
+            "nodecapacities": [objects.get("NodeCapacity", node) for node in (NODE, FAILING_NODE, BUSY_NODE)],
             "leases": [objects.get("Lease", "sandberth-operator", OPERATORS_HOME)],
             "configmaps": [objects.get("ConfigMap", "sandberth-flags", OPERATORS_HOME)],
         }

@@ -205,7 +205,8 @@ def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting
         program.kill()
         upgrade_cluster.assert_objects_unchanged(program, sandboxes)
 
-        for key, value in released.FLAGS.items():
+        (flags,) = released.stored(folder, "configmaps")
+        for key, value in flags["data"].items():
             assert f'sandberth_flag{{key="{key}",value="{value}"}} 1.0' in program.metrics()
         holder = upgrade_cluster.objects.get("Lease", lease["metadata"]["name"], released.OPERATORS_HOME)["spec"][
             "holderIdentity"
