@@ -76,13 +76,18 @@ def test_sandbox_over_quota_reports_the_api_error_and_runs_when_another_pod_is_d
 
 
 def test_all_pending_sandboxes_run_after_the_quota_is_raised(
-    sandboxes: Sandboxes, objects: Objects, audit: AuditLog
+    sandboxes: Sandboxes, objects: Objects, audit: AuditLog, operator: OperatorProgram
 ) -> None:
+    def quota_reads() -> list[str]:
+        return [line for line in operator.metrics().splitlines() if 'resource="resourcequotas"' in line]
+
     with_quota(objects, sandboxes.namespace, 0)
+    earlier_reads = quota_reads()
     for number in range(12):
         sandboxes.apply(f"box-{number}")
     for number in range(12):
         sandboxes.has_reason("Placed", "QuotaExceeded", f"box-{number}")
+    wait_for(lambda: quota_reads() != earlier_reads, what="the operator polls the quota")
 
     objects.patch("ResourceQuota", "quota", {"spec": {"hard": {"pods": "50"}}}, sandboxes.namespace)
 
