@@ -1,7 +1,7 @@
 """Records the objects that a release stores into the folders next to this file, and restores them into a cluster.
 
-Each release gets its own folder. Older folders stay, because an upgrade may skip versions. Run this at the released
-commit; it creates and removes a local cluster:
+Each format gets one folder, so a release that stores no new field needs none. Older folders stay, because an upgrade
+may skip versions. Run this at the released commit; it creates and removes a local cluster:
 
     python -m tests.released.objects tests/released/objects-COMMIT
 """

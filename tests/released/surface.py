@@ -75,7 +75,7 @@ MAKE_TARGET = re.compile(r"^([a-z-]+):.*## ", re.MULTILINE)
 
 def surface():
     """Return the public interface as a dictionary that maps each item to its properties."""
-    makefile = (PRODUCT / "Makefile").read_text()
+    makefile = "".join(file.read_text() for file in (PRODUCT / "Makefile", *PRODUCT.glob("hack/make/*.mk")))
     flags = inspect.getsource(flag_source)
     lines = [
         *crd_lines(),

@@ -14,7 +14,7 @@ def test_every_manual_page_named_in_source_or_manifests_exists() -> None:
     files = [file for folder in ("operator", "manifests", "charts", "crds") for file in (ROOT / folder).rglob("*")]
     named = {
         (str(file.relative_to(ROOT)), page)
-        for file in (ROOT / "Makefile", *files)
+        for file in (ROOT / "Makefile", *ROOT.glob("hack/make/*.mk"), *files)
         if file.is_file() and "__pycache__" not in file.parts
         for page in PAGE_PATH.findall(file.read_text(errors="replace"))
     }

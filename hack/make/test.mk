@@ -1,0 +1,93 @@
+##@ More tests
+FILES_AT_ONCE ?= 4
+UNIT_TESTS = tests/unit tests/property
+# Each worker has its own control plane. They often wait, and two cores suffice if Go collects garbage less often and
+# keeps no second thread looking for work.
+PARALLEL_PYTEST = GOGC=300 GOMAXPROCS=1 $(BIN)/pytest -q -n $(FILES_AT_ONCE) --dist loadfile --no-loadscope-reorder
+
+.PHONY: test-all test-unit test-fast test-python test-main-path test-rest test-slow test-other-paths test-page \
+	test-programs test-integration test-newest test-autoscaler coverage test-kind test-kind-together test-kind-alone \
+	count-evaluations test-gvisor test-kind-up test-kind-down check-frameworks
+
+test-all: test-programs test-unit test-integration ## all tests that need neither Docker nor minutes each
+
+test-unit: $(VENV)/.tools ## all unit and property tests
+	$(BIN)/pytest -q -n auto $(UNIT_TESTS)
+
+test-fast: $(VENV)/.tools ## the unit and property tests of make test
+	$(BIN)/pytest -q -n auto --maxprocesses 8 --dist worksteal -m "not slow" $(UNIT_TESTS)
+
+PYTHON_VERSION ?= 3.15
+test-python: $(VENV)/.runtime ## make test-fast on another Python, from conda-forge (PYTHON_VERSION=3.15; x86-64 only)
+	python=$$($(BIN)/python -m hack.python $(PYTHON_VERSION)) && \
+		$(MAKE) --no-print-directory test-fast PYTHON="$$python" VENV=build/venv-$(PYTHON_VERSION)
+
+# These tests are few, so further control planes would take longer to start than they save.
+test-main-path: FILES_AT_ONCE = 2
+test-main-path: $(VENV)/.tools control-plane ## the integration tests of make test: apply, placement, accounting, flags, node updates
+	$(PARALLEL_PYTEST) --kubelets=builtin -m main_path $$(grep -rlw --include='test_*.py' main_path tests/integration | sort)
+
+test-rest: ## the tests that make test-all adds to make test
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-slow test-other-paths
+
+test-slow: $(VENV)/.tools control-plane
+	$(BIN)/pytest -q -n $(FILES_AT_ONCE) --dist worksteal -m slow $$(grep -rl --include='test_*.py' mark.slow $(UNIT_TESTS) | sort)
+
+test-other-paths: test-programs
+	$(PARALLEL_PYTEST) -m "not main_path and not soak" tests/integration
+
+test-page: programs chromium ## test the dashboard in a real browser: build/screenshots
+	$(BIN)/pytest -q tests/integration/monitoring/test_web_*.py
+
+test-programs: ## build and install the programs that integration tests need
+	@$(MAKE) --no-print-directory --jobs=3 venv go-kwok kubespawner
+	@$(MAKE) --no-print-directory programs chromium prometheus
+	$(BIN)/python -m sandberth.lab.cluster.programs helm
+
+test-integration: test-programs ## all tests against a real API server (FILES_AT_ONCE=4)
+	$(PARALLEL_PYTEST) -m "not soak" tests/integration
+
+test-newest: test-programs ## tests that depend on the API server, on the newest supported version (Go builds it once: 9 minutes)
+	SANDBERTH_BUILD=kube-apiserver $(BIN)/python -m sandberth.lab.cluster.programs kube-apiserver
+	SANDBERTH_BUILD=kube-apiserver $(PARALLEL_PYTEST) -m "versions and not soak" tests/integration
+
+test-autoscaler: programs ## Sandboxes and plain Pods under Karpenter (7 minutes; Go builds it once: 4 more)
+	$(BIN)/python -m tests.autoscaler.karpenter
+	$(BIN)/pytest -q -s tests/autoscaler
+
+coverage: test-programs ## line and branch coverage of core/ and control/ by the unit and integration tests
+	$(BIN)/coverage erase
+	$(BIN)/coverage run -m pytest -q -n auto tests/unit
+	GOGC=300 GOMAXPROCS=1 $(BIN)/coverage run -m pytest -q -n 3 --dist loadfile --no-loadscope-reorder -m "not soak" tests/integration
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report
+
+test-kind: ## tests against real kubelets, in a kind cluster of their own that stays up (kindtest)
+	@$(MAKE) --no-print-directory --jobs=1 test-kind-together test-kind-alone
+
+test-kind-together: venv docker frameworks
+	$(BIN)/pytest -q -n 5 --maxschedchunk 1 -m "not alone and not soak" tests/kind
+
+test-kind-alone: venv docker frameworks
+	$(BIN)/pytest -q -m "alone and not soak" tests/kind
+
+count-evaluations: programs ## which of Inspect's public evaluations the provider accepts, with dry runs (OPTIONS=--warnings)
+	$(BIN)/python -m tests.evaluations $(OPTIONS)
+
+GVISOR_TESTS = $(patsubst %,tests/kind/%.py,adapters/test_frameworks security/test_untrusted_code sandboxes/test_pools \
+	client/test_commands client/test_client client/test_files_and_ports) \
+	tests/kind/client/test_broken_connections.py::test_command_can_neither_find_nor_delete_its_stored_output
+test-gvisor: venv docker frameworks ## commands, files, pools and frameworks under gVisor, in the kindtest cluster (Go builds it once)
+	$(BIN)/python -m tests.gvisor.programs --check 2>/dev/null || $(INSTALL) hack/pins/constraints-go.txt
+	$(BIN)/python -m tests.gvisor.programs
+	SANDBERTH_TEST_GVISOR=1 $(BIN)/pytest -q -n 3 --maxschedchunk 1 -m "not alone and not soak" $(GVISOR_TESTS)
+
+test-kind-up: venv docker ## start the kindtest cluster without running tests
+	$(BIN)/sandberth cluster up --provider kind --name kindtest --nodes 2
+
+test-kind-down: venv ## remove the kindtest cluster
+	$(BIN)/sandberth cluster down --provider kind --name kindtest
+
+check-frameworks: venv ## check the types of the adapters against the pinned Inspect and deepagents
+	$(BIN)/mypy --python-executable "$$(PYTHON=$(PYTHON) .ci/environment frameworks --print)" --cache-dir .mypy_cache/frameworks \
+		--follow-imports silent operator/sandberth/frameworks
