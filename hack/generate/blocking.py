@@ -56,7 +56,12 @@ def blocking_client() -> str:
 
 
 def _methods(node: ast.ClassDef) -> list[Function]:
-    return [child for child in node.body if isinstance(child, Function)]
+    """Return the methods without setters, because the blocking client's properties are read-only."""
+    return [child for child in node.body if isinstance(child, Function) and not _is_setter(child)]
+
+
+def _is_setter(method: Function) -> bool:
+    return any(ast.unparse(decorator).endswith(".setter") for decorator in method.decorator_list)
 
 
 def _wrapper(method: Function) -> str:
