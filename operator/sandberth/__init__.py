@@ -14,8 +14,8 @@ else:  # Type checkers must not see this `__getattr__`, or they would accept any
 
     def __getattr__(name: str) -> Any:
         """Return a public name of `sandberth.client`."""
-        # Import `sandberth.client` only for capitalised names, because it exports no lower-case names.
-        if name[:1].isupper():
+        # Python also asks here for submodules, which must not import the client.
+        if name[:1].isupper() or name == "literal":
             import importlib  # noqa: PLC0415 - keeps `import sandberth` cheap
 
             client = importlib.import_module("sandberth.client")

@@ -12,6 +12,7 @@ from sandberth.client.batches import T, run_all
 from sandberth.client.changes import Change, Changes
 from sandberth.client.commands.queues import COMMANDS_AT_ONCE, CommandQueues
 from sandberth.client.commands.shells import IdleShells
+from sandberth.client.contexts import NeedsAsyncWith
 from sandberth.client.fields import SandboxFields, check_wait, generate_name, idle_fields, keep_alive_of, sandbox_body
 from sandberth.client.keepalive import KeepAlive
 from sandberth.client.milestones import Milestone, Snapshot
@@ -151,9 +152,10 @@ class AsyncClient:
         is_name_generated = not name
         name = name or generate_name(prefix or DEFAULT_PREFIX)
         check_wait(self.namespace, name, until, timeout=timeout, placed_within=placed_within)
-        return self._sandbox(
+        manager = self._sandbox(
             name, until, timeout, placed_within, is_name_generated=is_name_generated, keep=keep, fields=fields
         )
+        return NeedsAsyncWith(manager)
 
     @asynccontextmanager
     async def _sandbox(

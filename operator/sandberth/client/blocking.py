@@ -35,6 +35,7 @@ from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, ExecResult
 from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.commands.queues import COMMANDS_AT_ONCE
 from sandberth.client.commands.state import OutOfMemory
+from sandberth.client.contexts import NeedsWith
 from sandberth.client.exits import Exit
 from sandberth.client.fields import SandboxFields
 from sandberth.client.files.operations import AsyncFiles, FileInfos
@@ -108,7 +109,7 @@ class Client:
         if isinstance(value, AsyncFiles):
             return Files(value, self._blocking)
         if isinstance(value, AbstractAsyncContextManager):
-            return enter_context(self._loop, value, self._blocking)
+            return NeedsWith(enter_context(self._loop, value, self._blocking))
         if isinstance(value, AsyncIterator):
             return iterate(self._loop, value, self._blocking)
         if type(value) is list:

@@ -35,7 +35,7 @@ class SandboxFields(TypedDict, total=False):
     command: Sequence[str]
     args: Sequence[str]
     env: Mapping[str, str] | Sequence[Mapping[str, Any]]
-    """Environment variables as a mapping, or as a container's `env` list if you need `valueFrom`."""
+    """Environment variables as a mapping, or as a container's `env` list if you need `valueFrom`. See `literal`."""
     ports: Sequence[int | Mapping[str, Any]]
     image_pull_policy: Literal["Always", "IfNotPresent", "Never"]
     image_pull_secrets: Sequence[str]
@@ -162,6 +162,15 @@ _ARGUMENT_TYPES = {  # All other arguments are strings.
     "ttl_seconds_after_finished": _WHOLE_SECONDS,
     "start_deadline_seconds": _WHOLE_SECONDS,
 }
+
+
+def literal(text: str) -> str:
+    """Escape a value for a Sandbox's `env`, `command` or `args`, where Kubernetes expands $(NAME) and $$.
+
+    Do not use it for `exec` or `process`, which expand nothing.
+    """
+    would_expand = "$$" in text or "$(" in text
+    return text.replace("$", "$$") if would_expand else text
 
 
 def generate_name(prefix: str) -> str:

@@ -21,6 +21,7 @@ from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, ExecResult, Ex
 from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.commands.queues import CommandQueues
 from sandberth.client.commands.shells import IdleShells
+from sandberth.client.contexts import NeedsAsyncWith
 from sandberth.client.errors import SandboxNotFound, SandboxTimeout
 from sandberth.client.exits import Exit
 from sandberth.client.exitwaiting import wait_for_exit
@@ -314,7 +315,7 @@ class AsyncSandbox:
         """
         check_kill_scope(kill)
         command_spec = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
-        return self._executor.process(replace(command_spec, stdin=stdin, tty=tty, kill=kill))
+        return NeedsAsyncWith(self._executor.process(replace(command_spec, stdin=stdin, tty=tty, kill=kill)))
 
     def _container(self, name: str | None) -> str:
         return self._snapshot.container if name is None else name
@@ -325,7 +326,7 @@ class AsyncSandbox:
         `stdin` and `tty` work only if the Sandbox was created with them.
         Earlier output is only in the log. The program's exit code comes from `wait_exit`, not from the process.
         """
-        return self._executor.attach(self._snapshot.container, stdin=stdin, tty=tty)
+        return NeedsAsyncWith(self._executor.attach(self._snapshot.container, stdin=stdin, tty=tty))
 
     async def port(self, port: int, *, local_port: int = 0, host: str = "127.0.0.1") -> Address:
         """Return a local address that leads to a TCP port of the Sandbox. `local_port=0` chooses a free port.

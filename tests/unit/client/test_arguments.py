@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from sandberth import AsyncClient, InvalidSandbox
+from sandberth import AsyncClient, Client, InvalidSandbox, literal
 from sandberth.client.fields import SandboxFields, sandbox_body
 from sandberth.client.milestones import Snapshot
 from tests.scripted_server import scripted_server
@@ -69,3 +69,24 @@ def test_default_container_follows_the_kubectl_annotation_or_is_the_first_contai
 
     assert Snapshot(body(template=spec, annotations=annotations)).container == chosen
     assert Snapshot(body(template={"metadata": {"annotations": annotations}, "spec": spec})).container == chosen
+
+
+async def test_error_after_a_forgotten_async_with_names_it_and_the_form_for_notebooks(client):
+    sandbox = client._wrap(body(**REQUIRED) | {"metadata": {"name": "box", "namespace": "team", "uid": "1"}})
+
+    for manager in (client.open("busybox"), client.sandbox(**REQUIRED), sandbox.process(["ls"]), sandbox.attach()):
+        with pytest.raises(AttributeError, match=r"`async with .*notebook.*AsyncExitStack"):
+            manager.wait()
+
+
+async def test_error_after_a_forgotten_with_names_it_and_the_form_for_notebooks():
+    async with scripted_server() as server:
+        with Client(access=server.access) as client, pytest.raises(AttributeError, match=r"`with .*notebook.*Stack"):
+            client.open("busybox").exec(["ls"])
+
+
+@pytest.mark.parametrize(("text", "escaped"), [("pa$$word", "pa$$$$word"), ("$(A)", "$$(A)"), ("$A", "$A")])
+def test_only_a_literal_value_is_escaped_from_the_expansion_of_kubernetes(text, escaped):
+    env = body(**REQUIRED, env={"PLAIN": text, "LITERAL": literal(text)})["spec"]["env"]
+
+    assert [each["value"] for each in env] == [text, escaped]
