@@ -31,8 +31,8 @@ def _section(path: str, command: Any) -> Iterator[str]:
     members = sorted(name for name, each in getattr(command, "commands", {}).items() if not each.hidden)
     arguments = [each for each in command.params if each.param_type_name == "argument"]
     yield f"## {path}"
-    words = [path, *(["COMMAND"] if members else []), *(_usage(each) for each in arguments)]
-    yield f"    {' '.join(words)} [OPTIONS]"
+    words = [path, "[OPTIONS]", *(["COMMAND"] if members else []), *(_usage(each) for each in arguments)]
+    yield f"    {' '.join(words)}"
     help_text = inspect.cleandoc(command.help or "")
     if text := EXAMPLE.sub("", help_text).strip():
         yield re.sub(r"\n{3,}", "\n\n", text).replace("<", "&lt;")

@@ -40,7 +40,7 @@ def enable_completion() -> None:
 
 
 def print_script(shell: Annotated[Shell, typer.Argument(help="The shell that the script is for.")]) -> None:
-    """Print the script that makes a shell complete commands, options and flags of `sandberth`.
+    """Print a shell completion script.
 
     To install it permanently, save it in the shell's completion folder; see docs/reference/commands.md.
 

@@ -43,6 +43,7 @@ app = typer.Typer(
     cls=_Root,
     help="Spreads short-lived sandboxes over Kubernetes nodes by load, even in bursts.",
     no_args_is_help=True,
+    context_settings={"help_option_names": ["--help", "-h"]},
     add_completion=False,
     pretty_exceptions_enable=False,
     rich_markup_mode="rich",

@@ -25,7 +25,9 @@ def show_version(
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Print the versions of this command, the server, the CRDs and the programs; null means unknown.
+    """Print the versions of this command and the installation.
+
+    In JSON, null means unknown.
 
     Without a cluster only the command's version is printed, with a note on stderr.
 

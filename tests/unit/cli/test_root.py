@@ -159,7 +159,7 @@ def test_help_option_prints_usage_and_exits_with_0(arguments: list[str]) -> None
 def test_help_shows_no_value_after_options_that_take_none(arguments: list[str]) -> None:
     text = run(*arguments, "--help").stdout
 
-    assert re.search(r"--help +Show this message", text)
+    assert re.search(r"--help +-h +Show this message", text)
     assert "<bool>" not in text
 
 
@@ -225,3 +225,21 @@ def test_sandbox_name_argument_accepts_the_same_forms_as_kubectl(words: str) -> 
 @pytest.mark.parametrize("command", sorted(typer.main.get_command(app).commands))
 def test_help_of_every_cli_command_and_command_group_has_an_example(command):
     assert "Example" in CliRunner().invoke(app, [command, "--help"]).output
+
+
+@pytest.mark.parametrize("group", ["", "cluster", "flags"])
+def test_summary_of_every_command_fits_on_one_line_of_an_80_column_terminal(group):
+    root = get_command(app)
+    members = (root.commands[group] if group else root).commands
+
+    summaries = [command.help.split("\n\n")[0] for command in members.values() if not command.hidden]
+
+    assert [summary for summary in summaries if len(summary) > 60] == []
+
+
+@pytest.mark.parametrize("command", ["", "run", "cluster up"])
+def test_short_help_option_prints_the_help(run_in_process, command):
+    result = run_in_process(*command.split(), "-h")
+
+    assert result.returncode == 0
+    assert "Usage:" in result.stdout

@@ -124,7 +124,9 @@ def run_reporter(
         ),
     ] = "",
 ) -> None:
-    """Report what each node holds to its NodeCapacity until stopped; SIGUSR1 reports at once.
+    """Report each node's load to its NodeCapacity.
+
+    SIGUSR1 triggers a report at once.
 
     Example: sandberth reporter --source api --interval 20s --usage requests
     """

@@ -49,7 +49,9 @@ def serve_scores(
     dashboard_host: DashboardHost = "127.0.0.1",
     log_format: LogFormatOption = LogFormat.TEXT,
 ) -> None:
-    """Score nodes by load for kube-scheduler, as its extender. Nothing is written to the cluster.
+    """Run the kube-scheduler extender that scores nodes by load.
+
+    Nothing is written to the cluster.
 
     Example: sandberth scores --port 8888 --scheduler-name sandberth
     """

@@ -29,7 +29,9 @@ def open_dashboard(
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Open the dashboard: forward a port to the leader's Pod, and follow leader changes.
+    """Open the dashboard.
+
+    This forwards a port to the leader's Pod, and follows leader changes.
 
     It runs until Ctrl-C. In a local cluster the operator is a local process, so no port is forwarded.
 

@@ -37,7 +37,9 @@ def examine_installation(
     node_selector: NodeSelector = None,
     tolerations: Tolerations = None,
 ) -> None:
-    """Check an installation. Only --probe-network changes anything. Exit code 1 if an error is found.
+    """Check an installation.
+
+    Only --probe-network changes anything. The exit code is 1 if an error is found.
 
     Checks that you lack permissions for are skipped. The ClusterRole sandberth-inspector grants all but the one to read
     the kubelets' settings. --node-selector limits that check to some nodes, and with --toleration it places the probe.

@@ -92,7 +92,10 @@ def show_flags(
     namespace: InstalledNamespace = names.NAMESPACE,
     output: OutputOption = Output.TABLE,
 ) -> None:
-    """Show every feature flag: its value in force, default, source and meaning.
+    """Show or change the feature flags.
+
+    SOURCE says where a value comes from: `ConfigMap` (a key that you set), `installed` (the manifests or the
+    chart) or `default` (built into the operator).
 
     The default is what `unset` returns to in this installation. A flag is inactive while its prerequisite is not met.
 
@@ -188,7 +191,9 @@ def set_flags(
     context: Context = None,
     namespace: InstalledNamespace = names.NAMESPACE,
 ) -> None:
-    """Validate flags as the operator does and set them in the ConfigMap. Either all are set or none.
+    """Validate flags and set them in the ConfigMap.
+
+    Either all are set or none.
 
     Example: sandberth flags set best-of-k-sample-size=5 sandbox-placement-id-reconciliation=true
     """
@@ -206,7 +211,9 @@ def unset_flags(
     context: Context = None,
     namespace: InstalledNamespace = names.NAMESPACE,
 ) -> None:
-    """Remove keys from the ConfigMap. A flag returns to its installed value or default.
+    """Reset flags by removing their keys from the ConfigMap.
+
+    A flag returns to its installed value or default.
 
     Example: sandberth flags unset best-of-k-sample-size
     """

@@ -52,7 +52,9 @@ def show_explanation(
     namespace: Namespace = None,
     operator_namespace: OperatorNamespace = names.NAMESPACE,
 ) -> None:
-    """Explain a Sandbox: the recorded decision, its conditions in plain words, and what would happen now.
+    """Explain a Sandbox's placement and state.
+
+    It shows the recorded decision, the conditions, and what would happen now.
 
     For a pending Sandbox it shows what must change, and what an autoscaler has answered. The nodes
     closest to fitting come first.

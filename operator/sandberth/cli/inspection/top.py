@@ -89,10 +89,10 @@ def show_top(
     context: Context = None,
     operator_namespace: OperatorNamespace = names.NAMESPACE,
 ) -> None:
-    """Show every node: its reported and accounted load, and its score for one more Sandbox.
+    """Show each node's load, and its score for one more Sandbox.
 
     ACCOUNTED is the sum that placement uses. REPORTED is the allocation in the last report. UNCONFIRMED was created
-    since then. IN-PROGRESS counts creates without a response, and can be ten seconds old. The lowest SCORE wins; a node
+    since then. IN-PROGRESS counts creates without a response, and can be about 30 s old. The lowest SCORE wins; a node
     that cannot take the Sandbox shows why instead. MEMORY is what is reserved, and USED-MEMORY the use in the last
     report. If there are pools, they are listed, and WARM counts their unclaimed Pods. With a target load, STATUS marks
     the spare nodes, which are used only if no other can serve.

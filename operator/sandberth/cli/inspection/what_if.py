@@ -62,7 +62,9 @@ def show_forecast(
     namespace: Namespace = None,
     operator_namespace: OperatorNamespace = names.NAMESPACE,
 ) -> None:
-    """Show how many Sandboxes of a size would find a node, on which, and what stops the rest. Nothing is written.
+    """Show how many Sandboxes of a size would fit, and where.
+
+    It also says what stops the rest. Nothing is written.
 
     The operator's placement code runs on the current cluster state. The number that fit is exact. The choice of nodes
     is random, so MORE is one possible outcome. Quotas, policies and webhooks for Pods are not checked. Exit code 1 if

@@ -198,7 +198,9 @@ def run_bench(
     ] = "20s",
     keep: Annotated[bool, typer.Option("--keep", help="With --bed: leave the cluster running.")] = False,
 ) -> None:
-    """Put load on a cluster and measure the result. Works for other sandbox controllers too.
+    """Put load on a cluster and measure the result.
+
+    It works for other sandbox controllers too.
 
     Every object's milestones go to bench.jsonl, all figures to bench.json. Exit code 1 if objects were lost or not all
     ran. All created objects are deleted, also on Ctrl-C.

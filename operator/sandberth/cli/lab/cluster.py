@@ -29,8 +29,7 @@ if TYPE_CHECKING:
 
 app = typer.Typer(
     name="cluster",
-    help="Start and stop a Kubernetes cluster on this machine to try Sandberth on.\n\nExample: sandberth cluster "
-    "up --nodes 3",
+    help="Start and stop a test cluster on this machine.\n\nExample: sandberth cluster up --nodes 3",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -140,7 +139,9 @@ def up(
     build: Annotated[bool, typer.Option(help="Build the image sandberth:dev, or use the existing one (kind).")] = True,
     samples: Annotated[bool, typer.Option("--samples", help="Also run six sample Sandboxes (kind).")] = False,
 ) -> None:
-    """Start a cluster with Sandberth. Components that are already running are not changed.
+    """Start a cluster with Sandberth.
+
+    Components that are already running are not changed.
 
     The first run downloads Kubernetes and builds the rest with Go. That takes 2 minutes, or 6 for kind without its
     registry, and only seconds with --kubelets builtin. Later a local cluster starts in seconds, a kind cluster in a
@@ -213,7 +214,7 @@ def _existing_options(cluster: "LocalCluster", asked: ClusterOptions, context: t
 def build(
     context: typer.Context, provider: ProviderOption = Provider.LOCAL, kubelets: KubeletsOption = Kubelets.KWOK
 ) -> None:
-    """Download and build a cluster's missing programs without starting them.
+    """Download and build a cluster's missing programs.
 
     For kind this builds the Sandberth image, and the node image unless kind's own is available.
 
@@ -243,7 +244,9 @@ def image(
         ),
     ] = None,
 ) -> None:
-    """Build the Sandberth image from this checkout, even if containers cannot reach a registry or package index.
+    """Build the Sandberth image from this checkout.
+
+    This works even if containers cannot reach a registry or package index.
 
     Example: sandberth cluster image --tag sandberth:mine
     """
@@ -256,7 +259,7 @@ def load(
     images: Annotated[list[str], typer.Argument(help="Local Docker images.")],
     name: Name = "default",
 ) -> None:
-    """Load images into every node of a kind cluster that lacks them.
+    """Load images into the kind nodes that lack them.
 
     Example: sandberth cluster load my-sandbox:v1 --name default
     """
@@ -270,7 +273,7 @@ def down(
     provider: ExistingProvider = None,
     keep_logs: Annotated[bool, typer.Option("--keep-logs", help="Keep the logs folder.")] = False,
 ) -> None:
-    """Stop a cluster and remove its folder. A missing cluster is not an error.
+    """Stop a cluster, if it exists, and remove its folder.
 
     Example: sandberth cluster down --name default
     """
@@ -289,7 +292,9 @@ def status(
     provider: ExistingProvider = None,
     output: Annotated[TableOrJson, typer.Option("--output", "-o", help="Output format.")] = TableOrJson.TABLE,
 ) -> None:
-    """Show what runs in a cluster; the exit code is 0 when it is up and 1 when it is not.
+    """Show what runs in a cluster.
+
+    The exit code is 1 unless it is up.
 
     Example: sandberth cluster status --output json
     """
@@ -302,7 +307,9 @@ def status(
 
 @app.command()
 def env(name: Name = "default", provider: ExistingProvider = None) -> None:
-    """Print the shell lines that point kubectl at a cluster, and put the cluster's own kubectl on PATH.
+    """Print the shell lines that point kubectl at a cluster.
+
+    They also put the cluster's own kubectl on PATH.
 
     Example: eval "$(sandberth cluster env)" && kubectl get nodes
     """

@@ -49,7 +49,7 @@ def run_demo(
     ),
     check: Annotated[bool, typer.Option(help="Exit with 1 if a burst has an unexpected result.")] = True,
 ) -> None:
-    """Place the same burst of Sandboxes with and without Sandberth's accounting, and compare the spread.
+    """Compare a burst's spread with and without accounting.
 
     Three bursts run on a local cluster, each right after all nodes have reported: off (only reports count), optimistic
     (later creates and deletes count too), reconciled (every Sandbox counts once, by its ID). The demo takes about two

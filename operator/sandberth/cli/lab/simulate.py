@@ -217,7 +217,9 @@ def simulate(
     output: Annotated[TableOrJson, typer.Option(rich_help_panel=_RESULT)] = TableOrJson.TABLE,
     plot: Annotated[Path | None, _option(_RESULT, "A plot of the first run: FILE.png or FILE.svg.")] = None,
 ) -> None:
-    """Run the production placement and ledger in virtual time: the same seed gives the same result on any machine.
+    """Simulate placement without a cluster.
+
+    The production code runs in virtual time, so the same seed gives the same result on any machine.
 
     Scenarios: article or BenchmarkPlacementDistribution (500 sandboxes in 25 s on 10 nodes, reports at 20 s),
     no-reports, burst (500 within a second), churn (they come and go), storm (churn with slow creates, late and lost

@@ -50,7 +50,9 @@ def exec_command(
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Run a command in a Sandbox and exit with its exit code. Ctrl-C kills the command.
+    """Run a command in a Sandbox.
+
+    The exit code is the command's. Ctrl-C kills the command.
 
     Example: sandberth exec -it box -- sh
     """
@@ -119,7 +121,9 @@ def copy_files(
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Copy a file or folder to or from a Sandbox. The image needs sh and tar.
+    """Copy a file or folder to or from a Sandbox.
+
+    The image needs sh and tar.
 
     The copy goes into a destination that is a folder. FOLDER/. copies only the contents.
 
@@ -155,7 +159,9 @@ def forward_ports(
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Forward local TCP ports to a Sandbox, until Ctrl-C or the Sandbox's end.
+    """Forward local TCP ports to a Sandbox.
+
+    It runs until Ctrl-C or the Sandbox's end.
 
     Example: sandberth port-forward box 9000:8080
     """

@@ -25,7 +25,9 @@ def suspend_sandboxes(
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Delete the Pods of Sandboxes and keep the Sandboxes. Only files on persistent volumes survive.
+    """Delete the Pods of Sandboxes and keep the Sandboxes.
+
+    Only files on persistent volumes survive.
 
     Example: sandberth suspend box
     """

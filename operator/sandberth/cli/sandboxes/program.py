@@ -2,6 +2,7 @@
 
 import os
 import re
+from collections.abc import Sequence
 from importlib.util import find_spec
 from typing import Annotated, Any
 
@@ -14,6 +15,8 @@ Env = Annotated[
     list[str] | None,
     typer.Option("--env", "-e", metavar="NAME=VALUE", help="A variable; NAME alone passes yours. Repeatable."),
 ]
+# Misplacing one of these leaves a Sandbox less isolated than intended. Others, such as --quiet, are too common to warn.
+_ISOLATION_OPTIONS = frozenset({"--network", "--run-as", "--runtime-class", "--runtime"})
 
 
 class ProgramCommand(TyperCommand):
@@ -26,7 +29,19 @@ class ProgramCommand(TyperCommand):
         ctx.allow_interspersed_args = False
         command = self.make_parser(ctx).parse_args(args[:])[0].get("command")
         ctx.allow_interspersed_args = not command or command[0].startswith("-")
+        if command and not ctx.allow_interspersed_args and not ctx.resilient_parsing:
+            self._warn_of_misplaced_options(command)
         return super().parse_args(ctx, args)
+
+    def _warn_of_misplaced_options(self, command: Sequence[str]) -> None:
+        own = {option for parameter in self.params for option in parameter.opts}
+        passed = {word.partition("=")[0] for word in command}
+        for option in sorted(_ISOLATION_OPTIONS & own & passed):
+            typer.echo(
+                f"sandberth: {option} is passed to the program and does not apply to the Sandbox; "
+                "move it before the image, or put -- before the command if that is intended",
+                err=True,
+            )
 
 
 def usable_tty(*, stdin: bool, tty: bool) -> bool:

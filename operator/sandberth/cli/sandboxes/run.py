@@ -18,7 +18,6 @@ from sandberth.cli.sandboxes.program import Env, Stdin, Tty, usable_tty, workdir
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import whole_bytes
 from sandberth.kube import defaults
-from sandberth.kube.names import Network
 
 if TYPE_CHECKING:
     from sandberth.client import SandboxFields
@@ -41,6 +40,13 @@ class _User(StrEnum):
     ROOT = "Root"
     ALWAYS_ROOT = "AlwaysRoot"
     NON_ROOT = "NonRoot"
+
+
+class _Network(StrEnum):
+    OPEN = "Open"
+    INTERNET = "Internet"
+    ISOLATED = "Isolated"
+    NONE = "none"  # Docker's word for Isolated.
 
 
 def _keep_alive_seconds(text: str) -> float:
@@ -112,12 +118,12 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
         list[str] | None, typer.Option("--label", "-l", metavar="KEY=VALUE", help="A label. Repeatable.")
     ] = None,
     network: Annotated[
-        Network | None,
+        _Network | None,
         typer.Option(
             "--network",
             case_sensitive=False,
             metavar="NETWORK",
-            help="What the Sandbox can reach: Open, Internet or Isolated; default: the installation's.",
+            help="What the Sandbox can reach: Open, Internet or Isolated (or none); default: the installation's.",
         ),
     ] = None,
     runtime_class: Annotated[
@@ -154,7 +160,8 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
         ),
     ] = None,
     workdir: Annotated[
-        str | None, typer.Option("--workdir", "-w", callback=workdir_of, help="Working folder. Implies --exec.")
+        str | None,
+        typer.Option("--workdir", "-w", callback=workdir_of, help="Working folder. Implies --exec: no entrypoint."),
     ] = None,
     keep_alive: Annotated[
         str | None,
@@ -169,11 +176,13 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Run a program in a new Sandbox, show its output and delete the Sandbox.
+    """Run a program in a new Sandbox, and delete it afterwards.
+
+    Options go before the command, because everything after it is passed to the program.
 
     The exit code is the program's, or 125 if the Sandbox failed. Ctrl-C stops the Sandbox.
 
-    Example: sandberth run python:3.12-slim -- python --version
+    Example: sandberth run python:3.12-slim python --version
     """
     from sandberth.cli.sandboxes.shell.running import Run, run  # noqa: PLC0415 - Import late to keep --help fast.
 
@@ -182,6 +191,10 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
     needs_command = not detach if by_exec else entrypoint == ""
     if needs_command and not words:
         raise typer.BadParameter("--exec, --copy, --workdir and an empty --entrypoint need a command after the image")
+    if by_exec and words and words[0].startswith("-"):
+        raise typer.BadParameter(
+            f"--exec, --copy and --workdir skip the image's entrypoint, so name the program before {words[0]}"
+        )
     if keep and remove:
         raise typer.BadParameter("give either --keep or --rm")
     if keep_alive and (keep or detach):
@@ -199,7 +212,7 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
     if run_as:
         fields["run_as"] = run_as.value
     if network is not None:
-        fields["network"] = network.value
+        fields["network"] = "Isolated" if network is _Network.NONE else network.value
     if runtime_class is not None:
         fields["runtime_class_name"] = runtime_class
     if image_pull_policy is not None:

@@ -31,7 +31,9 @@ def wait_for_sandboxes(
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Wait for Sandboxes. Exit code 1, with the reason, on timeout or if one can no longer reach the state.
+    """Wait until Sandboxes reach a state.
+
+    The exit code is 1 on timeout, or if one can no longer reach it.
 
     finished: the program has ended. A Failed Sandbox gives exit code 1.
 

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from typer.testing import CliRunner
 
+from hack.generate.commands import commands
 from sandberth import FileError
 from sandberth.cli.root import app
 from sandberth.cli.sandboxes import run
@@ -16,6 +17,7 @@ from sandberth.cli.sandboxes.arguments import copy_of, cpu_of, memory_of, ports_
 from sandberth.cli.sandboxes.shell import running
 from sandberth.cli.sandboxes.shell.following import joined
 from sandberth.client.files.paths import local_path, remote_path
+from sandberth.kube.names import Network
 
 ACCEPTED = {
     cpu_of: {"2": "2", " 0.5 ": "500m", ".25": "250m", "1500m": "1500m"},
@@ -91,6 +93,7 @@ def test_env_option_without_a_value_takes_the_value_from_the_local_environment()
         ("--keep image sh -c x", "sh -c x", True),
         ("image --keep -- sh -c x", "sh -c x", True),
         ("image --keep", "", True),
+        ("image df -h", "df -h", False),
         ("image git log --keep -- file", "git log --keep -- file", False),
         ("image -- --keep --help", "--keep --help", False),
     ],
@@ -109,6 +112,8 @@ def test_run_command_separates_its_own_options_from_those_of_the_container_comma
     ("line", "cause"),
     [
         ("run --copy a image", "need a command"),
+        ("run -w /tmp image -- --version", "skip the image's entrypoint"),
+        ("run --exec image -- --version", "skip the image's entrypoint"),
         ("run -d --keep-alive 1m image", "would delete"),
         ("run --keep-alive 1s image", "at least 3s"),
         ("run --memory-limit 256m image", "at least --memory, which is 512Mi"),
@@ -180,3 +185,30 @@ def test_run_command_takes_runtime_and_pull_policy_as_kubectl_and_docker_spell_t
     CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
 
     assert (seen.get("runtime_class_name"), seen.get("image_pull_policy")) == wanted
+
+
+@pytest.mark.parametrize(
+    ("line", "network", "warns"),
+    [
+        *((f"--network {each.lower()} image app", each, False) for each in Network),
+        ("--network none image app", "Isolated", False),
+        ("image app --network Isolated", None, True),
+        ("image app --run-as=NonRoot", None, True),
+        ("image -- app --network Isolated", None, False),
+        ("image app --quiet", None, False),
+    ],
+)
+def test_run_command_applies_an_isolation_option_or_warns_that_the_program_gets_it(monkeypatch, line, network, warns):
+    seen = {}
+    monkeypatch.setattr(running, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
+
+    result = CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+
+    assert result.exit_code == 0
+    assert seen.get("network") == network
+    assert ("does not apply to the Sandbox" in result.stderr) is warns
+
+
+def test_reference_puts_options_before_the_command():
+    assert "sandberth run [OPTIONS] IMAGE [COMMAND...]\n" in commands()

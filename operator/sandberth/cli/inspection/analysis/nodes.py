@@ -20,7 +20,7 @@ class NodeRow:
     """The table row of one node. `score` is None if the Sandbox does not fit; `rejection` is then the reason.
 
     `accounted` is the load that the score counts under current flags. `in_progress` comes from the operator's last
-    status write and can be ten seconds old.
+    status write and can be about 30 s old in a burst.
     """
 
     name: str

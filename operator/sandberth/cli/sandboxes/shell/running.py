@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from sandberth.cli.sandboxes.shell import following, programs, streams
 from sandberth.cli.sandboxes.shell.waiting import wait_for_start
 from sandberth.client import AsyncClient, AsyncSandbox, Exit, Phase, SandberthError, SandboxEnded, SandboxFields
+from sandberth.client.fields import literal
 from sandberth.client.files.paths import local_source, remote_path
 from sandberth.client.tasks import cancel
 from sandberth.kube.defaults import IDLE
@@ -68,6 +69,8 @@ async def run(client: AsyncClient, options: Run) -> int:
     async with client.sandbox(name=options.name, prefix="run", until=None, keep=stays, **fields) as sandbox:
         up_to = f" up to {fields['memory_limit']}" if "memory_limit" in fields else ""
         LOG.info("%s: cpu %s, memory %s%s", sandbox.name, fields["cpu"], fields["memory"], up_to)
+        if (options.workdir or options.copies) and not options.replaces_entrypoint:
+            LOG.info("%s skips the image's entrypoint, if it has one", "--workdir" if options.workdir else "--copy")
         try:
             ended = await _prepare(sandbox, options)
             return await (_leave(sandbox, options, ended) if options.detach else _foreground(sandbox, options))
@@ -84,13 +87,13 @@ async def run(client: AsyncClient, options: Run) -> int:
 def _fields(options: Run) -> SandboxFields:
     fields = options.fields.copy()
     if options.env:
-        fields["env"] = {name: _literal(value) for name, value in options.env.items()}
+        fields["env"] = {name: literal(value) for name, value in options.env.items()}
     if options.sleeps:
         fields["command"] = IDLE
         return fields
-    words = [_literal(word) for word in _in_workdir(options)]
+    words = [literal(word) for word in _in_workdir(options)]
     if options.copies:
-        fields["command"] = ["sh", "-c", _literal(_after_copies()), "sh", *words]
+        fields["command"] = ["sh", "-c", literal(_after_copies()), "sh", *words]
     elif options.by_exec or options.replaces_entrypoint:
         fields["command"] = words
     elif words:
@@ -120,11 +123,6 @@ def _in_workdir(options: Run) -> Sequence[str]:
     """Return the command, wrapped so that it creates and enters the working folder, if there is one."""
     script = 'mkdir -p "$0" && cd "$0" || exit 126; exec "$@"'
     return ["sh", "-c", script, options.workdir, *options.command] if options.workdir else options.command
-
-
-def _literal(text: str) -> str:
-    """Escape dollar signs, so that Kubernetes does not expand $(NAME) and $$ in commands and variables."""
-    return text.replace("$", "$$") if "$$" in text or "$(" in text else text
 
 
 async def _prepare(sandbox: AsyncSandbox, options: Run) -> Exit | None:

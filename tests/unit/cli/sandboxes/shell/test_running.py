@@ -2,9 +2,11 @@
 
 import asyncio
 import sys
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from dataclasses import replace
 from subprocess import PIPE
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -85,3 +87,15 @@ def test_oom_reason_advises_more_memory_only_if_the_program_itself_was_killed(co
 
     (message,) = caplog.messages
     assert text in message
+
+
+@pytest.mark.parametrize("workdir", ["/tmp", None])
+async def test_run_says_if_an_option_implicitly_skips_the_entrypoint(options, workdir, monkeypatch, caplog):
+    for step in ("_prepare", "_leave"):
+        monkeypatch.setattr(running, step, AsyncMock())
+    client = SimpleNamespace(sandbox=lambda **_: nullcontext(SimpleNamespace(name="box")))
+    caplog.set_level("INFO", running.LOG.name)
+
+    await running.run(client, replace(options, fields={"cpu": 1, "memory": "1Gi"}, copies=[], workdir=workdir))
+
+    assert ("skips the image's entrypoint" in caplog.text) is bool(workdir)
