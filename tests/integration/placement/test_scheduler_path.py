@@ -160,7 +160,7 @@ def test_wait_for_first_consumer_volume_is_bound_on_the_node_that_the_operator_c
     status = sandboxes.status()
     assert pod["spec"]["nodeName"] == chosen_node(pod) == status["nodeName"] == status["placement"]["node"]
     assert status["placement"]["score"] is not None
-    assert "bound by kube-scheduler: volumes[0].persistentVolumeClaim" in sandboxes.message("Placed")
+    assert "needs kube-scheduler for volumes[0].persistentVolumeClaim" in sandboxes.message("Placed")
     claim = objects.get("PersistentVolumeClaim", "data", sandboxes.namespace) or {}
     assert claim["spec"]["volumeName"] == f"{storage}-{status['nodeName']}"
     writes = Counter((w.verb, w.resource) for w in audit.writes(since) if w.namespace == sandboxes.namespace)

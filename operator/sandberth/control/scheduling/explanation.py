@@ -69,7 +69,7 @@ def placed_message(
         parts.append("it has no fresh report")
     parts.extend(_guess_messages(chosen, choice))
     if left_to_scheduler:
-        parts.append(f"bound by kube-scheduler: {', '.join(left_to_scheduler)}")
+        parts.append(f"needs kube-scheduler for {', '.join(left_to_scheduler)}")
     if not choice.preferred:
         parts.extend(choice.last_resorts)
     if ignored:

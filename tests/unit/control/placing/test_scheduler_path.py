@@ -89,7 +89,7 @@ async def test_starting_a_sandbox_through_kube_scheduler_takes_one_pod_create_an
     await harness.step(uid)
     assert harness.status()["phase"] == "Starting"
     assert harness.status()["nodeName"] == chosen(harness)
-    assert "bound by kube-scheduler: volumes[0].persistentVolumeClaim" in placed(harness)["message"]
+    assert "needs kube-scheduler for volumes[0].persistentVolumeClaim" in placed(harness)["message"]
 
     bind(harness, chosen(harness))
     await harness.step(uid, times=2)
