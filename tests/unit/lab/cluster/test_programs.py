@@ -18,6 +18,7 @@ FILE = "etcd-3.4.16-0.tar.bz2"
 @pytest.fixture
 def channel(tmp_path, monkeypatch):
     """Serve a conda channel on loopback whose only package is etcd."""
+    pytest.importorskip("rattler")  # It is installed only on x86-64 Linux.
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.delenv("SANDBERTH_BUILD", raising=False)
     package = io.BytesIO()
