@@ -305,6 +305,35 @@ def _reports_invalid(sandboxes: Sandboxes, name: str, text: str) -> bool:
     return placed.get("reason") == "InvalidPod" and text in placed["message"]
 
 
+# --- other spellings of forbidden fields ---
+
+MISSPELLED: dict[str, dict[str, Any]] = {
+    **{key: {key: True} for key in ("host_network", "HostNetwork", "hostnetwork", "host_pid", "hostPid", "host_ipc")},
+    "host_path": {"volumes": [{"name": "a", "host_path": {"path": "/data"}}]},
+    "Volumes": {"Volumes": [{"name": "a", "hostPath": {"path": "/data"}}]},
+    "security_context": {"containers": [{**CONTAINERS[0], "security_context": {"privileged": True}}]},
+    "Privileged": {"containers": [{**CONTAINERS[0], "securityContext": {"Privileged": True}}]},
+    "init_containers": {"init_containers": [{"name": "a", "image": "b", "securityContext": {"privileged": True}}]},
+    "ephemeral_containers": {"ephemeral_containers": [{"name": "a", "image": "b"}]},
+    "node_name": {"node_name": "node-1"},
+    "scheduler_name": {"scheduler_name": "other"},
+    "scheduling_gates": {"scheduling_gates": [{"name": "a.b/c"}]},
+}
+
+
+def test_forbidden_field_in_another_spelling_such_as_host_network_never_yields_a_pod(sandboxes: Sandboxes) -> None:
+    """Admission checks only the exact spelling, so nothing on the way to the Pod may normalize a key."""
+    keys = {f"box-{number}": key for number, key in enumerate(MISSPELLED)}
+
+    for name, key in keys.items():
+        sandboxes.apply(name, a_template_spec(**MISSPELLED[key]))
+
+    for name, key in keys.items():
+        sandboxes.has_reason("Placed", "InvalidPod", name)
+        assert key in sandboxes.message("Placed", name)
+    assert sandboxes.objects.list("Pod", sandboxes.namespace) == []
+
+
 # --- templates of the wrong types ---
 
 MISTYPED: dict[str, tuple[dict[str, Any], str]] = {
