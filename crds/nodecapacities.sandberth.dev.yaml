@@ -20,22 +20,22 @@ spec:
     subresources:
       status: {}
     additionalPrinterColumns:
-    - {name: Schedulable, type: string, jsonPath: '.status.conditions[?(@.type=="Schedulable")].status', description: Whether the node takes Sandboxes}
+    - {name: Schedulable, type: string, jsonPath: '.status.conditions[?(@.type=="Schedulable")].status', description: Whether the node accepts Sandboxes}
     - {name: CPU, type: string, jsonPath: .status.report.capacity.cpu, description: CPU of the node}
-    - {name: Allocated, type: string, jsonPath: .status.report.allocated.cpu, description: CPU allocated as the node last reported}
+    - {name: Allocated, type: string, jsonPath: .status.report.allocated.cpu, description: Allocated CPU in the last report}
     - {name: Accounted, type: string, jsonPath: .status.view.accounted.cpu, description: CPU that placement counts for the node}
-    - {name: Used, type: string, jsonPath: .status.report.used.cpu, description: CPU in use as the node last reported}
+    - {name: Used, type: string, jsonPath: .status.report.used.cpu, description: CPU usage in the last report}
     - {name: Sandboxes, type: integer, jsonPath: .status.view.sandboxes, description: Sandboxes on the node}
     - {name: In-progress, type: integer, jsonPath: .status.view.inProgress, description: Sandboxes being created on the node}
     - {name: Report age, type: date, jsonPath: .status.report.reportedAt, description: Time since the last report}
-    - {name: Reason, type: string, priority: 1, jsonPath: '.status.conditions[?(@.type=="Schedulable")].reason', description: Why it takes Sandboxes or not}
+    - {name: Reason, type: string, priority: 1, jsonPath: '.status.conditions[?(@.type=="Schedulable")].reason', description: Why the node is or is not schedulable}
     - {name: Memory, type: string, priority: 1, jsonPath: .status.report.capacity.memory, description: Memory of the node}
     - {name: Unconfirmed, type: integer, priority: 1, jsonPath: .status.view.unconfirmed, description: Sandboxes created since the last report}
     schema:
       openAPIV3Schema:
         description: >-
-          A NodeCapacity describes the Node of the same name: the node's own report, the operator's
-          view of it, and limits that an administrator may set. The operator makes one for each Node.
+          A NodeCapacity describes the Node of the same name: the node's own report, the operator's accounting for it,
+          and limits that an administrator may set. The operator creates one for each Node.
         type: object
         properties:
           apiVersion: {type: string}
@@ -46,14 +46,14 @@ spec:
             type: object
             properties:
               overcommitPercent:
-                description: Limit of nominal CPU on this node, in percent of its allocatable CPU; 100 is no overcommit.
+                description: CPU overcommit ratio of this node, as a percentage of its allocatable CPU; 100 means no overcommitment.
                 type: integer
                 format: int32
                 minimum: 1
                 maximum: 10000
               maxSandboxes: {description: Maximum number of Sandboxes on the node., type: integer, format: int32, minimum: 0, maximum: 1000000}
               maxStarting:
-                description: Sandboxes that may be starting on it at once, if the flag best-of-k-too-many-starting is on.
+                description: Maximum number of concurrent Sandbox starts on the node, if the flag best-of-k-too-many-starting is on.
                 type: integer
                 format: int32
                 minimum: 1
@@ -65,14 +65,14 @@ spec:
             properties:
               report:
                 description: >-
-                  The node's load at one instant; totals and list are one snapshot. Written by the
-                  reporter alone. Ordered by epoch, then sequence.
+                  A consistent snapshot of the node's load. Written only by the reporter. Reports are ordered by epoch,
+                  then sequence.
                 type: object
                 x-kubernetes-map-type: atomic
                 required: [epoch, sequence, intervalSeconds, reportedAt, nodeUID, allocated]
                 properties:
-                  epoch: {description: Start of the reporter that this report comes from., type: integer, format: int64, minimum: 0}
-                  sequence: {description: Number of the report since that start., type: integer, format: int64, minimum: 0}
+                  epoch: {description: Identifies the run of the reporter that wrote this report., type: integer, format: int64, minimum: 0}
+                  sequence: {description: Sequence number of the report within its epoch., type: integer, format: int64, minimum: 0}
                   intervalSeconds:
                     description: Seconds between two reports.
                     type: number
@@ -85,28 +85,28 @@ spec:
                   reportedAt: {description: Time of the report. Informational only., type: string, format: date-time}
                   nodeUID: {description: UID of the Node that it describes., type: string, minLength: 1, maxLength: 64}
                   capacity:
-                    description: Allocatable size of the node.
+                    description: Allocatable resources of the node.
                     type: object
                     required: [cpu, memory]
                     properties:
                       cpu: {description: CPUs as a quantity., type: string, maxLength: 64}
                       memory: {description: Bytes of memory as a quantity., type: string, maxLength: 64}
                   allocated:
-                    description: Nominal sizes of the sandboxes and effective requests of all other pods; what the score counts.
+                    description: Sizes of the Sandboxes plus the effective requests of all other Pods. Used for scoring.
                     type: object
                     required: [cpu, memory]
                     properties:
                       cpu: {description: CPUs as a quantity., type: string, maxLength: 64}
                       memory: {description: Bytes of memory as a quantity., type: string, maxLength: 64}
                   requested:
-                    description: Effective requests of all pods; what the kubelet counts.
+                    description: Effective requests of all Pods, as the kubelet counts them.
                     type: object
                     required: [cpu, memory]
                     properties:
                       cpu: {description: CPUs as a quantity., type: string, maxLength: 64}
                       memory: {description: Bytes of memory as a quantity., type: string, maxLength: 64}
                   used:
-                    description: Usage as measured; absent when it is not known.
+                    description: Measured usage; absent if unknown.
                     type: object
                     required: [cpu, memory]
                     properties:
@@ -119,23 +119,23 @@ spec:
                     maxItems: 2000
                     items: {type: string, maxLength: 128}
                   sandboxCpu:
-                    description: Millicores of the used CPU that each sandbox has, by attempt id; absent when that is not known.
+                    description: CPU usage of each sandbox in millicores, by attempt ID; absent if unknown.
                     type: object
                     maxProperties: 2000
                     additionalProperties: {type: integer, format: int64, minimum: 0}
                   sandboxMemory:
-                    description: Bytes of the used memory that each sandbox has, by attempt id; absent when that is not known.
+                    description: Memory usage of each sandbox in bytes, by attempt ID; absent if unknown.
                     type: object
                     maxProperties: 2000
                     additionalProperties: {type: integer, format: int64, minimum: 0}
               view:
-                description: The operator's accounting for the node. Written by the operator alone.
+                description: The operator's accounting for the node. Written only by the operator.
                 type: object
                 x-kubernetes-map-type: atomic
                 required: [accounted]
                 properties:
                   accounted:
-                    description: What placement counts for the node. The accounting flags choose the sum.
+                    description: Resources that placement accounts for on the node, according to the accounting mode.
                     type: object
                     required: [cpu, memory]
                     properties:
@@ -150,13 +150,13 @@ spec:
                     required: [namespaces, cause]
                     properties:
                       namespaces:
-                        description: Whose Pods have failed. One namespace closes the node to itself, two close it to all.
+                        description: Namespaces whose Pods have failed. With one entry, only that namespace avoids the node; with two, all do.
                         type: array
                         maxItems: 2
                         items: {type: string, maxLength: 63}
                       cause: {description: The last failure., type: string, maxLength: 1024}
               conditions:
-                description: Fresh, Schedulable and CpuSaturated, each with a stable reason. Written by the operator alone.
+                description: Fresh, Schedulable and CpuSaturated, each with a stable reason. Written only by the operator.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-type: map

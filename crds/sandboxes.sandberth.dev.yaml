@@ -23,8 +23,8 @@ spec:
     - {name: Phase, type: string, jsonPath: .status.phase, description: Lifecycle phase of the Sandbox}
     - {name: Node, type: string, jsonPath: .status.nodeName, description: The node it was placed on}
     - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status', description: Whether it can be used}
-    - {name: CPU, type: string, jsonPath: .status.resources.cpu, description: Effective nominal CPU}
-    - {name: Memory, type: string, jsonPath: .status.resources.memory, description: Effective nominal memory}
+    - {name: CPU, type: string, jsonPath: .status.resources.cpu, description: CPU that placement accounts for}
+    - {name: Memory, type: string, jsonPath: .status.resources.memory, description: Memory that placement accounts for}
     - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
     # The first condition that says more than "Placed": why it has no node, else how it ended, else whether it is ready.
     - {name: Reason, type: string, jsonPath: '.status.conditions[?(@.reason!="Placed")].reason', description: Why it is in this state}
@@ -33,8 +33,9 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          A Sandbox is a request for one isolated workload. Sandberth chooses a node by real load, creates one Pod of
-          the same name there or takes one from a SandboxPool, and keeps the status current until the workload has ended.
+          A Sandbox is a request for one workload in one Pod. Sandberth chooses a node by actual load, creates a Pod of
+          the same name there or claims one from a SandboxPool, and keeps the status current until the workload has
+          ended.
         type: object
         required: [spec]
         properties:
@@ -43,8 +44,8 @@ spec:
           metadata: {type: object}
           spec:
             description: >-
-              The desired workload: either image with the fields next to it, or podTemplate. All but lifetime and
-              suspended is immutable once the Sandbox is placed; while it waits for a node it may be corrected.
+              The desired workload: either image and its related fields, or podTemplate. Once the Sandbox is placed, all
+              fields except lifetime and suspended are immutable.
             type: object
             # A single rule reads each field once, because each access makes the API server copy this object's schema.
             x-kubernetes-validations:
@@ -63,19 +64,21 @@ spec:
                 'with podTemplate they stand in podTemplate.spec'
             properties:
               image:
-                description: Container image to run, such as busybox:1.36. The Pod is secured by default.
+                description: >-
+                  Container image to run, such as busybox:1.36. By default it runs as the image's user, usually root,
+                  with an unrestricted network. See runAs, network and runtimeClassName.
                 type: string
                 maxLength: 1024
                 x-kubernetes-validations:
                 - rule: self.matches('^[^\\s]+$')
                   message: image must be the name of a container image, such as busybox:1.36
               command:
-                description: Entry point, instead of the image's own. Only with image.
+                description: Overrides the image's entrypoint. Only with image.
                 type: array
                 maxItems: 1024
                 items: {type: string}
               args:
-                description: Arguments of the entry point, instead of the image's own. Only with image.
+                description: Arguments to the entrypoint. Overrides the image's CMD. Only with image.
                 type: array
                 maxItems: 1024
                 items: {type: string}
@@ -101,7 +104,7 @@ spec:
                       description: Its value; $(NAME) expands to the value of an earlier variable.
                       type: string
                     valueFrom:
-                      description: Where the value comes from; exactly one of the three.
+                      description: Source of the value. Exactly one field must be set.
                       type: object
                       minProperties: 1
                       maxProperties: 1
@@ -146,12 +149,12 @@ spec:
                     protocol: {description: Protocol of the port., type: string, enum: [TCP, UDP, SCTP], default: TCP}
               imagePullPolicy:
                 description: >-
-                  When the node pulls the image. Left out, it is Always for an image with the tag latest or with neither
-                  tag nor digest, and otherwise IfNotPresent. Only with image.
+                  When the node pulls the image. Defaults to Always for an image with the tag latest or with neither tag
+                  nor digest, and otherwise to IfNotPresent. Only with image.
                 type: string
                 enum: [Always, IfNotPresent, Never]
               imagePullSecrets:
-                description: Secrets with which the image is pulled. Only with image.
+                description: Secrets with credentials for pulling the image. Only with image.
                 type: array
                 maxItems: 16
                 items:
@@ -169,34 +172,36 @@ spec:
               runtimeClassName:
                 description: >-
                   RuntimeClass of the Pod, such as one for gVisor or Kata Containers. Its overhead, node selector and
-                  tolerations count in placement. Left out, the node's default runtime is used. Only with image.
+                  tolerations apply to placement. Defaults to the node's default runtime. Only with image.
                 type: string
                 maxLength: 253
                 pattern: '^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$'
               allowPrivilegeEscalation:
                 description: >-
-                  Lets setuid programs such as sudo and su gain root, and gives root Docker's default capabilities except
-                  NET_RAW, whatever runAs says. Leave it off for untrusted code. A namespace with the restricted level of
-                  Pod Security rejects it. Only with image.
+                  Lets setuid programs such as sudo and su gain root, and gives root Docker's default capabilities
+                  except NET_RAW, regardless of runAs. Leave it off for untrusted code. A namespace with the restricted
+                  level of Pod Security rejects it. Only with image.
                 type: boolean
               runAs:
                 description: >-
-                  Root: the image's own user, with the capabilities that package managers and servers need. AlwaysRoot: the
-                  same, but user and group 0 even if the image names another user. NonRoot: user 65532 without capabilities,
-                  with a writable home folder. Left out, it is Root unless the installation says otherwise. A namespace that
-                  forbids root turns Root into NonRoot, and rejects AlwaysRoot. Only with image.
+                  Root: the image's own user, with the capabilities that package managers and servers need. AlwaysRoot:
+                  the same, but user and group 0 even if the image names another user. NonRoot: user 65532 without
+                  capabilities, with a writable home directory. Defaults to Root, unless the operator is configured
+                  otherwise. A namespace that forbids root turns Root into NonRoot, and rejects AlwaysRoot. Only with
+                  image.
                 type: string
                 enum: [Root, AlwaysRoot, NonRoot]
               network:
                 description: >-
-                  Open: no restriction. Internet: only the cluster's DNS and public addresses, in namespaces that are enabled
-                  for it. Isolated: nothing. Nobody can connect to the last two. Left out, it is Open unless the installation
-                  says otherwise. A namespace's minimum can make it stricter. Needs a plugin that enforces NetworkPolicies.
+                  Open: no restriction. Internet: only the cluster's DNS and public addresses, in namespaces that are
+                  enabled for it. Isolated: no network access. Internet and Isolated also block incoming connections.
+                  Defaults to Open, unless the operator is configured otherwise. A namespace's minimum can make it
+                  stricter. Requires a network plugin that enforces NetworkPolicies.
                 type: string
                 enum: [Open, Internet, Isolated]
               stdin:
                 description: >-
-                  Keeps the program's standard input open until the first client that attaches has left, as kubectl run -i
+                  Keeps the program's standard input open until the first attached client disconnects, as kubectl run -i
                   does. Only with image.
                 type: boolean
               tty:
@@ -204,8 +209,9 @@ spec:
                 type: boolean
               podTemplate:
                 description: >-
-                  A whole Pod, instead of image. Security settings that it leaves out are filled in. hostPath, host
-                  namespaces and privileged containers are rejected unless the installation allows them.
+                  A full Pod template, as an alternative to image. Omitted security settings get stricter defaults than
+                  in a Pod. hostPath, host namespaces and privileged containers are rejected unless the installation
+                  allows them.
                 type: object
                 required: [spec]
                 properties:
@@ -246,8 +252,8 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
               resources:
                 description: >-
-                  The nominal size, which placement counts. cpu and memory are required with image; with podTemplate,
-                  what is left out is the sum of the containers' requests.
+                  The size of the Sandbox, which placement accounts for. cpu and memory are required with image; with
+                  podTemplate, they default to the Pod's effective requests.
                 type: object
                 x-kubernetes-validations:
                 - rule: >-
@@ -265,7 +271,7 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                     maxLength: 64
                   memory:
-                    description: Bytes of memory that are reserved on the node, from 1Mi to less than 1Pi, such as 512Mi or 2Gi.
+                    description: Memory reserved on the node, from 1Mi to less than 1Pi, such as 512Mi or 2Gi.
                     x-kubernetes-int-or-string: true
                     maxLength: 64
                     x-kubernetes-validations:
@@ -275,8 +281,8 @@ spec:
                       message: memory must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi
                   memoryLimit:
                     description: >-
-                      Bytes of memory that the Sandbox may use; at least memory, which is also the default. A node that
-                      runs out of memory evicts Sandboxes that use more than they reserve. Only with image.
+                      Maximum memory that the Sandbox may use. Must be at least memory, which is also the default. A
+                      node that runs out of memory evicts Sandboxes that use more than they reserve. Only with image.
                     x-kubernetes-int-or-string: true
                     maxLength: 64
                     x-kubernetes-validations:
@@ -285,7 +291,7 @@ spec:
                         quantity(string(self)).isLessThan(quantity('1Pi'))
                       message: memoryLimit must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi
                   ephemeralStorage:
-                    description: Bytes of local disk, from 1Mi to less than 1Pi, such as 10Gi.
+                    description: Local disk space, from 1Mi to less than 1Pi, such as 10Gi.
                     x-kubernetes-int-or-string: true
                     maxLength: 64
                     x-kubernetes-validations:
@@ -319,7 +325,7 @@ spec:
                     maxProperties: 64
                     additionalProperties: {type: string, maxLength: 63, pattern: '^(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?$'}
                   preferredNode:
-                    description: Name of a Node to try first. When it is not eligible the Sandbox goes elsewhere, and the condition Placed says so.
+                    description: Name of a Node to try first. If it is not eligible, another node is chosen, and the condition Placed says so.
                     type: string
                     maxLength: 253
                     x-kubernetes-validations:
@@ -333,7 +339,7 @@ spec:
                     - rule: self.matches('^[a-z0-9]+$')
                       message: architecture must be the name of one, such as amd64 or arm64
                   tolerations:
-                    description: Taints that the node may have, as in a Pod. They are added to those of a podTemplate.
+                    description: Tolerations for node taints, as in a Pod. They are added to those of a podTemplate.
                     type: array
                     maxItems: 64
                     x-kubernetes-list-type: atomic
@@ -365,7 +371,7 @@ spec:
                           type: string
                           enum: ["", NoSchedule, PreferNoSchedule, NoExecute]
                         tolerationSeconds:
-                          description: How long the Pod stays after its node has got a NoExecute taint.
+                          description: How long the Pod stays after its node gets a NoExecute taint.
                           type: integer
                           format: int64
               lifetime:
@@ -374,19 +380,19 @@ spec:
                 properties:
                   shutdownTime:
                     description: >-
-                      Instant at which the Pod is deleted and the Sandbox is Succeeded with reason Expired, such as
-                      "2030-01-31T18:00:00Z".
+                      Time at which the Pod is deleted, such as "2030-01-31T18:00:00Z". The Sandbox finishes with reason
+                      Expired, as Succeeded if its program had started, and otherwise as Failed.
                     type: string
                     format: date-time
                     pattern: '^[1-9][0-9]{3}-.*([Zz]|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$'
                   shutdownPolicy:
                     description: >-
-                      What happens to the Sandbox at shutdownTime. Retain, also if not set, keeps it. Delete deletes it with
-                      its Pod, even if it has finished before, waits or is suspended.
+                      What happens to the Sandbox at shutdownTime. Retain, the default, keeps it. Delete deletes it with
+                      its Pod, even if it is finished, pending or suspended.
                     type: string
                     enum: [Retain, Delete]
                   ttlSecondsAfterFinished:
-                    description: Seconds after the end at which the Sandbox itself is deleted; absent means never.
+                    description: Seconds after which a finished Sandbox is deleted. If unset, it is kept.
                     type: integer
                     format: int32
                     minimum: 0
@@ -400,8 +406,8 @@ spec:
                     default: 600
               recovery:
                 description: >-
-                  What happens when the Pod is lost (deleted, evicted, its node gone): Recreate places the Sandbox again,
-                  Never makes it Failed. An exit of the program itself is always final.
+                  What happens when the Pod is lost through deletion, eviction or the loss of its node: Recreate places
+                  the Sandbox again, Never makes it Failed. An exit of the program itself is always final.
                 type: string
                 enum: [Recreate, Never]
                 default: Recreate
@@ -411,7 +417,7 @@ spec:
                   Only persistent volumes keep their files. No effect on a finished Sandbox; not allowed in a SandboxPool.
                 type: boolean
           status:
-            description: The observed state of the Sandbox; written by the operator alone.
+            description: The observed state of the Sandbox. Written only by the operator.
             type: object
             default: {observedGeneration: 0}  # Helm and Flux count an object without a status as ready
             x-kubernetes-map-type: atomic  # there is one writer, and tracking field owners costs 15 % of a write
@@ -440,12 +446,12 @@ spec:
               nodeName: {description: Node that it is placed on; cleared while it waits for a new node., type: string, maxLength: 253}
               podName: {description: Name of its Pod. After a warm start it differs from the name of the Sandbox., type: string, maxLength: 253}
               podIP: {description: Address of its Pod., type: string, maxLength: 64}
-              observedGeneration: {description: Version of the spec that this status belongs to; 0 until the operator first writes it., type: integer, format: int64, minimum: 0}
+              observedGeneration: {description: Generation that this status refers to; 0 until the operator first writes it., type: integer, format: int64, minimum: 0}
               startedAt: {description: 'When its Pod was first Running, or when it claimed a warm Pod.', type: string, format: date-time}
               finishedAt: {description: When it ended., type: string, format: date-time}
               restarts: {description: Restarts of its containers., type: integer, format: int32, minimum: 0, default: 0}
               resources:
-                description: The effective nominal size.
+                description: The effective size, which placement accounts for.
                 type: object
                 required: [cpu, memory]
                 properties:
@@ -453,14 +459,15 @@ spec:
                   memory: {description: Bytes of memory as a quantity., type: string, maxLength: 64}
               placement:
                 description: >-
-                  The last placement decision, with the numbers that it was made from. attempt: number of the attempt to
-                  run it, 0 while none was made. node: the node that was chosen, absent when none was eligible. score: that
-                  node's, the lowest wins. view: the accounting mode that the score used. flags (k, overcommitPercent,
-                  alpha, sampler): the effective values. sampled: how many eligible nodes were compared. candidates (node, score,
-                  accounted CPU, inProgress, reportAgeSeconds): the best ten of them at most. rejected: how many nodes were
-                  not eligible, by reason. decidedAt: when. pool, podUID: the SandboxPool and the Pod of a warm start.
-                  coldAttempt: a coming attempt that found no warm Pod. suspendedPod: the Pod that must be gone before a resume.
-                  firstVersion: the resourceVersion that orders waiting Sandboxes which were created in the same second.
-                  ran: an init container has run. evictions: how many Pods were evicted because their node ran short.
+                  The last placement decision, with its inputs. attempt: the attempt number, 0 before the first. node:
+                  the node that was chosen, absent when none was eligible. score: that node's score; the lowest wins.
+                  view: the accounting mode that the score used. flags (k, overcommitPercent, alpha, sampler): the
+                  effective values. sampled: how many eligible nodes were compared. candidates (node, score, accounted
+                  CPU, inProgress, reportAgeSeconds): up to ten of the best nodes. rejected: how many nodes were not
+                  eligible, by reason. decidedAt: the time of the decision. pool, podUID: the SandboxPool and the Pod of
+                  a warm start. coldAttempt: an upcoming attempt that found no warm Pod. suspendedPod: the Pod that must
+                  be gone before a resume. firstVersion: the resourceVersion that orders waiting Sandboxes which were
+                  created in the same second. ran: an init container has run. evictions: how many Pods were evicted
+                  because of node pressure.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true  # validating each field costs a sixth of a status write

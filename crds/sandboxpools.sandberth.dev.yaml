@@ -27,7 +27,7 @@ spec:
     - {name: Used, type: integer, jsonPath: .status.used, description: Claimed Pods that still run}
     - {name: Hits, type: integer, jsonPath: .status.hits, description: Warm starts}
     - {name: Misses, type: integer, jsonPath: .status.misses, description: Cold starts}
-    - {name: Reason, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason', description: Why it is full or not}
+    - {name: Reason, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason', description: Why the pool is or is not ready}
     - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
     - {name: Start, type: string, priority: 1, jsonPath: .spec.start, description: When the program starts}
     - {name: Last miss, type: string, priority: 1, jsonPath: .status.lastMiss, description: Why the last Sandbox started cold}
@@ -46,7 +46,7 @@ spec:
             properties:
               name: {type: string, maxLength: 63}  # it is the value of a label
           status:
-            description: The observed state of the pool; written by the operator alone.
+            description: The observed state of the pool. Written only by the operator.
             type: object
             default: {observedGeneration: 0}  # Helm and Flux count an object without a status as ready
             properties:
@@ -54,12 +54,12 @@ spec:
               starting: {description: Pods that are not ready yet., type: integer, format: int32, default: 0}
               outdated: {description: Ready Pods that are being replaced., type: integer, format: int32, default: 0}
               used: {description: Claimed Pods that still run., type: integer, format: int32, default: 0}
-              hits: {description: Sandboxes that got a Pod of this pool. A crash of the operator can lose a few., type: integer, format: int64, default: 0}
+              hits: {description: Sandboxes that got a Pod of this pool. May undercount after an operator crash., type: integer, format: int64, default: 0}
               misses: {description: Sandboxes that started cold and were most similar to this pool., type: integer, format: int64, default: 0}
-              lastMiss: {description: The last of these Sandboxes and its reason., type: string, maxLength: 1024}
+              lastMiss: {description: The last Sandbox that started cold and the reason for it., type: string, maxLength: 1024}
               lastSlot: {description: The number in the name of the newest Pod., type: integer, format: int64, minimum: 0, default: 0}
               selector: {description: Label selector of the unclaimed Pods., type: string, maxLength: 256}
-              observedGeneration: {description: Version of the spec that this status belongs to; 0 until the operator first writes it., type: integer, format: int64, minimum: 0}
+              observedGeneration: {description: Generation that this status refers to; 0 until the operator first writes it., type: integer, format: int64, minimum: 0}
               conditions:
                 description: Ready is true while all desired Pods are ready and up to date.
                 type: array
@@ -91,22 +91,24 @@ spec:
                 default: 1
               start:
                 description: >-
-                  AtOnce: the program of the template runs already, and a Sandbox must have the same command, args and env.
-                  OnClaim: the first container waits, and each Sandbox brings its own command, args and plain env values.
-                  OnClaim writes them into the Pod annotation sandberth.dev/program, which log collectors may copy.
+                  AtOnce: the template's program is already running, and a Sandbox must have the same command, args and
+                  env. OnClaim: the first container waits, and each Sandbox supplies its own command, args and plain env
+                  values. OnClaim writes them into the Pod annotation sandberth.dev/program, which log collectors may
+                  copy.
                 type: string
                 enum: [AtOnce, OnClaim]
                 default: AtOnce
               freeKeys:
                 description: >-
-                  Keys of labels and annotations that each Sandbox may set as it likes. The Pod gets them only at the claim,
-                  so network policies and webhooks must not depend on them. karpenter.sh/do-not-disrupt and the keys that
-                  kubectl, Helm, Argo CD, Flux and the Inspect provider add are always free.
+                  Keys of labels and annotations that may differ between a Sandbox and the template. The Pod gets them
+                  only when it is claimed, so network policies and webhooks must not depend on them.
+                  karpenter.sh/do-not-disrupt and the keys that kubectl, Helm, Argo CD, Flux and the Inspect provider
+                  add are always free.
                 type: array
                 maxItems: 64
                 items: {type: string, maxLength: 317, pattern: '^([a-z0-9][-a-z0-9.]*/)?[A-Za-z0-9][-A-Za-z0-9_.]*$'}
               selector:
-                description: Sandboxes that may use the pool, by their labels. Left out, all of the namespace may.
+                description: Label selector for the Sandboxes that may use the pool. Defaults to all in the namespace.
                 type: object
                 properties:
                   matchLabels:
@@ -138,7 +140,7 @@ spec:
                 - rule: self.matches('^([0-9]{1,6}[hms])+$') && duration(self) >= duration('1s')
                   message: maxAge must be whole hours, minutes and seconds, such as 90s, 1h30m or 24h
               template:
-                description: The Sandbox that the Pods are made for.
+                description: The Sandbox template from which the Pods are created.
                 type: object
                 required: [spec]
                 properties:
@@ -171,19 +173,21 @@ spec:
                         'with podTemplate they stand in podTemplate.spec'
                     properties:
                       image:
-                        description: Container image to run, such as busybox:1.36. The Pod is secured by default.
+                        description: >-
+                          Container image to run, such as busybox:1.36. By default it runs as the image's user, usually root,
+                          with an unrestricted network. See runAs, network and runtimeClassName.
                         type: string
                         maxLength: 1024
                         x-kubernetes-validations:
                         - rule: self.matches('^[^\\s]+$')
                           message: image must be the name of a container image, such as busybox:1.36
                       command:
-                        description: Entry point, instead of the image's own. Only with image.
+                        description: Overrides the image's entrypoint. Only with image.
                         type: array
                         maxItems: 1024
                         items: {type: string}
                       args:
-                        description: Arguments of the entry point, instead of the image's own. Only with image.
+                        description: Arguments to the entrypoint. Overrides the image's CMD. Only with image.
                         type: array
                         maxItems: 1024
                         items: {type: string}
@@ -209,7 +213,7 @@ spec:
                               description: Its value; $(NAME) expands to the value of an earlier variable.
                               type: string
                             valueFrom:
-                              description: Where the value comes from; exactly one of the three.
+                              description: Source of the value. Exactly one field must be set.
                               type: object
                               minProperties: 1
                               maxProperties: 1
@@ -254,12 +258,12 @@ spec:
                             protocol: {description: Protocol of the port., type: string, enum: [TCP, UDP, SCTP], default: TCP}
                       imagePullPolicy:
                         description: >-
-                          When the node pulls the image. Left out, it is Always for an image with the tag latest or with neither
-                          tag nor digest, and otherwise IfNotPresent. Only with image.
+                          When the node pulls the image. Defaults to Always for an image with the tag latest or with neither tag
+                          nor digest, and otherwise to IfNotPresent. Only with image.
                         type: string
                         enum: [Always, IfNotPresent, Never]
                       imagePullSecrets:
-                        description: Secrets with which the image is pulled. Only with image.
+                        description: Secrets with credentials for pulling the image. Only with image.
                         type: array
                         maxItems: 16
                         items:
@@ -277,34 +281,36 @@ spec:
                       runtimeClassName:
                         description: >-
                           RuntimeClass of the Pod, such as one for gVisor or Kata Containers. Its overhead, node selector and
-                          tolerations count in placement. Left out, the node's default runtime is used. Only with image.
+                          tolerations apply to placement. Defaults to the node's default runtime. Only with image.
                         type: string
                         maxLength: 253
                         pattern: '^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$'
                       allowPrivilegeEscalation:
                         description: >-
-                          Lets setuid programs such as sudo and su gain root, and gives root Docker's default capabilities except
-                          NET_RAW, whatever runAs says. Leave it off for untrusted code. A namespace with the restricted level of
-                          Pod Security rejects it. Only with image.
+                          Lets setuid programs such as sudo and su gain root, and gives root Docker's default capabilities
+                          except NET_RAW, regardless of runAs. Leave it off for untrusted code. A namespace with the restricted
+                          level of Pod Security rejects it. Only with image.
                         type: boolean
                       runAs:
                         description: >-
-                          Root: the image's own user, with the capabilities that package managers and servers need. AlwaysRoot: the
-                          same, but user and group 0 even if the image names another user. NonRoot: user 65532 without capabilities,
-                          with a writable home folder. Left out, it is Root unless the installation says otherwise. A namespace that
-                          forbids root turns Root into NonRoot, and rejects AlwaysRoot. Only with image.
+                          Root: the image's own user, with the capabilities that package managers and servers need. AlwaysRoot:
+                          the same, but user and group 0 even if the image names another user. NonRoot: user 65532 without
+                          capabilities, with a writable home directory. Defaults to Root, unless the operator is configured
+                          otherwise. A namespace that forbids root turns Root into NonRoot, and rejects AlwaysRoot. Only with
+                          image.
                         type: string
                         enum: [Root, AlwaysRoot, NonRoot]
                       network:
                         description: >-
-                          Open: no restriction. Internet: only the cluster's DNS and public addresses, in namespaces that are enabled
-                          for it. Isolated: nothing. Nobody can connect to the last two. Left out, it is Open unless the installation
-                          says otherwise. A namespace's minimum can make it stricter. Needs a plugin that enforces NetworkPolicies.
+                          Open: no restriction. Internet: only the cluster's DNS and public addresses, in namespaces that are
+                          enabled for it. Isolated: no network access. Internet and Isolated also block incoming connections.
+                          Defaults to Open, unless the operator is configured otherwise. A namespace's minimum can make it
+                          stricter. Requires a network plugin that enforces NetworkPolicies.
                         type: string
                         enum: [Open, Internet, Isolated]
                       stdin:
                         description: >-
-                          Keeps the program's standard input open until the first client that attaches has left, as kubectl run -i
+                          Keeps the program's standard input open until the first attached client disconnects, as kubectl run -i
                           does. Only with image.
                         type: boolean
                       tty:
@@ -312,8 +318,9 @@ spec:
                         type: boolean
                       podTemplate:
                         description: >-
-                          A whole Pod, instead of image. Security settings that it leaves out are filled in. hostPath, host
-                          namespaces and privileged containers are rejected unless the installation allows them.
+                          A full Pod template, as an alternative to image. Omitted security settings get stricter defaults than
+                          in a Pod. hostPath, host namespaces and privileged containers are rejected unless the installation
+                          allows them.
                         type: object
                         required: [spec]
                         properties:
@@ -354,8 +361,8 @@ spec:
                                   x-kubernetes-preserve-unknown-fields: true
                       resources:
                         description: >-
-                          The nominal size, which placement counts. cpu and memory are required with image; with podTemplate,
-                          what is left out is the sum of the containers' requests.
+                          The size of the Sandbox, which placement accounts for. cpu and memory are required with image; with
+                          podTemplate, they default to the Pod's effective requests.
                         type: object
                         x-kubernetes-validations:
                         - rule: >-
@@ -373,7 +380,7 @@ spec:
                             x-kubernetes-preserve-unknown-fields: true
                             maxLength: 64
                           memory:
-                            description: Bytes of memory that are reserved on the node, from 1Mi to less than 1Pi, such as 512Mi or 2Gi.
+                            description: Memory reserved on the node, from 1Mi to less than 1Pi, such as 512Mi or 2Gi.
                             x-kubernetes-int-or-string: true
                             maxLength: 64
                             x-kubernetes-validations:
@@ -383,8 +390,8 @@ spec:
                               message: memory must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi
                           memoryLimit:
                             description: >-
-                              Bytes of memory that the Sandbox may use; at least memory, which is also the default. A node that
-                              runs out of memory evicts Sandboxes that use more than they reserve. Only with image.
+                              Maximum memory that the Sandbox may use. Must be at least memory, which is also the default. A
+                              node that runs out of memory evicts Sandboxes that use more than they reserve. Only with image.
                             x-kubernetes-int-or-string: true
                             maxLength: 64
                             x-kubernetes-validations:
@@ -393,7 +400,7 @@ spec:
                                 quantity(string(self)).isLessThan(quantity('1Pi'))
                               message: memoryLimit must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi
                           ephemeralStorage:
-                            description: Bytes of local disk, from 1Mi to less than 1Pi, such as 10Gi.
+                            description: Local disk space, from 1Mi to less than 1Pi, such as 10Gi.
                             x-kubernetes-int-or-string: true
                             maxLength: 64
                             x-kubernetes-validations:
@@ -427,7 +434,7 @@ spec:
                             maxProperties: 64
                             additionalProperties: {type: string, maxLength: 63, pattern: '^(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?$'}
                           preferredNode:
-                            description: Name of a Node to try first. When it is not eligible the Sandbox goes elsewhere, and the condition Placed says so.
+                            description: Name of a Node to try first. If it is not eligible, another node is chosen, and the condition Placed says so.
                             type: string
                             maxLength: 253
                             x-kubernetes-validations:
@@ -441,7 +448,7 @@ spec:
                             - rule: self.matches('^[a-z0-9]+$')
                               message: architecture must be the name of one, such as amd64 or arm64
                           tolerations:
-                            description: Taints that the node may have, as in a Pod. They are added to those of a podTemplate.
+                            description: Tolerations for node taints, as in a Pod. They are added to those of a podTemplate.
                             type: array
                             maxItems: 64
                             x-kubernetes-list-type: atomic
@@ -473,7 +480,7 @@ spec:
                                   type: string
                                   enum: ["", NoSchedule, PreferNoSchedule, NoExecute]
                                 tolerationSeconds:
-                                  description: How long the Pod stays after its node has got a NoExecute taint.
+                                  description: How long the Pod stays after its node gets a NoExecute taint.
                                   type: integer
                                   format: int64
                       lifetime:
@@ -482,19 +489,19 @@ spec:
                         properties:
                           shutdownTime:
                             description: >-
-                              Instant at which the Pod is deleted and the Sandbox is Succeeded with reason Expired, such as
-                              "2030-01-31T18:00:00Z".
+                              Time at which the Pod is deleted, such as "2030-01-31T18:00:00Z". The Sandbox finishes with reason
+                              Expired, as Succeeded if its program had started, and otherwise as Failed.
                             type: string
                             format: date-time
                             pattern: '^[1-9][0-9]{3}-.*([Zz]|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$'
                           shutdownPolicy:
                             description: >-
-                              What happens to the Sandbox at shutdownTime. Retain, also if not set, keeps it. Delete deletes it with
-                              its Pod, even if it has finished before, waits or is suspended.
+                              What happens to the Sandbox at shutdownTime. Retain, the default, keeps it. Delete deletes it with
+                              its Pod, even if it is finished, pending or suspended.
                             type: string
                             enum: [Retain, Delete]
                           ttlSecondsAfterFinished:
-                            description: Seconds after the end at which the Sandbox itself is deleted; absent means never.
+                            description: Seconds after which a finished Sandbox is deleted. If unset, it is kept.
                             type: integer
                             format: int32
                             minimum: 0
@@ -508,8 +515,8 @@ spec:
                             default: 600
                       recovery:
                         description: >-
-                          What happens when the Pod is lost (deleted, evicted, its node gone): Recreate places the Sandbox again,
-                          Never makes it Failed. An exit of the program itself is always final.
+                          What happens when the Pod is lost through deletion, eviction or the loss of its node: Recreate places
+                          the Sandbox again, Never makes it Failed. An exit of the program itself is always final.
                         type: string
                         enum: [Recreate, Never]
                         default: Recreate
