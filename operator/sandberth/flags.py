@@ -94,33 +94,41 @@ class Flags(BaseModel):
     model_config = ConfigDict(frozen=True, alias_generator=_key, populate_by_name=True)
 
     sandbox_placement_optimistic_resource_accounting: Switch = Field(
-        False, description="count sandboxes in progress, finished creates and deletes in the score at once"
+        False, description="account for Sandboxes created or deleted since a node's last report"
     )
-    sandbox_placement_id_reconciliation: Switch = Field(False, description="count every sandbox exactly once, by ID")
+    sandbox_placement_id_reconciliation: Switch = Field(False, description="count every Sandbox exactly once, by ID")
     best_of_k_sample_size: Annotated[
         Annotated[int, Field(ge=1, le=1_000_000)] | Literal["all"], BeforeValidator(_sample_size)
-    ] = Field(3, description='nodes compared for a placement (K), or "all"')
-    best_of_k_max_overcommit: Percent = Field(400, ge=1, le=10_000, description="CPU overcommitment (R) in percent")
-    best_of_k_alpha: Percent = Field(50, ge=0, le=10_000, description="weight of the reported CPU usage in percent")
-    best_of_k_too_many_starting: Switch = Field(False, description="cap the sandboxes that start on a node at once")
-    max_starting_instances_per_node: Count = Field(3, ge=1, le=1_000_000, description="the cap on starting sandboxes")
+    ] = Field(3, description='number of nodes compared per placement (K), or "all"')
+    best_of_k_max_overcommit: Percent = Field(400, ge=1, le=10_000, description="CPU overcommit ratio (R) in percent")
+    best_of_k_alpha: Percent = Field(50, ge=0, le=10_000, description="weight of CPU usage in the score, in percent")
+    best_of_k_too_many_starting: Switch = Field(False, description="limit concurrent Sandbox starts per node")
+    max_starting_instances_per_node: Count = Field(
+        3, ge=1, le=1_000_000, description="maximum concurrent starts per node"
+    )
     best_of_k_sampler: Annotated[Literal["uniform", "deck"], BeforeValidator(_word)] = Field(
-        "uniform", description="how the K nodes are drawn: uniform or deck"
+        "uniform", description="how the K nodes are sampled: uniform, or deck (shuffled, weighted by CPU)"
     )
     best_of_k_projected_usage: Switch = Field(
-        False, description="project the usage between two reports, and let the score follow expected CPU usage"
+        False, description="estimate usage between reports, and score nodes by expected CPU usage"
     )
     best_of_k_image_locality: Switch = Field(False, description="prefer nodes that have the image or are pulling it")
     best_of_k_memory_score: Switch = Field(False, description="score memory as well as CPU")
     best_of_k_target_load: Percent = Field(
-        0, ge=0, le=100, description="fill the oldest nodes to this percentage, and let the others run empty; 0 is off"
+        0,
+        ge=0,
+        le=100,
+        description="fill the oldest nodes to this percentage, so that the others become empty; 0 is off",
     )
     best_of_k_memory_ceiling: Percent = Field(
-        80, ge=0, le=100, description="memory use in percent at which an overcommitted node takes no more; 0 is off"
+        80, ge=0, le=100, description="stop placing on an overcommitted node at this memory usage, in percent; 0 is off"
     )
     # Measured usage cannot exceed 100 %, so a higher ceiling would never close a node for long.
     best_of_k_cpu_ceiling: Percent = Field(
-        0, ge=0, le=100, description="expected CPU usage in percent up to which a node is overcommitted; 0 is off"
+        0,
+        ge=0,
+        le=100,
+        description="stop placing on an overcommitted node at this expected CPU usage, in percent; 0 is off",
     )
 
     @property

@@ -293,12 +293,12 @@ def test_documented_helm_commands_work_on_a_cluster_where_sandberth_was_installe
         "--ignore-not-found",
     )
     install, label = documented("With Helm")
-    (adopt,) = documented("Move to Helm")
+    (adopt,) = documented("Move to Helm", "reference/install.md")
     (upgrade,) = documented("With Helm", "upgrade.md")
     deployment = ("get", "deployment/sandberth-operator", "-n", names.NAMESPACE, "-o", "jsonpath={.metadata.uid}")
     image = (*deployment[:-1], "jsonpath={.spec.template.spec.containers[0].image}")
 
-    for command in documented("With one file"):
+    for command in documented("With one file", "reference/install.md"):
         shell(command)
     put_flag(kubectl, names.NAMESPACE, best_of_k_alpha="35")
     shell("kubectl apply -f build/install.yaml")

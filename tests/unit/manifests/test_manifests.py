@@ -18,7 +18,7 @@ from sandberth.kube.resources.sandbox import Sandbox
 
 ROOT = Path(__file__).parents[3]
 BASE = ROOT / "manifests/base"
-PAGE = ROOT / "docs/security.md"
+PAGE = ROOT / "docs/reference/permissions.md"
 API_REPORTER = ROOT / "manifests/components/api-reporter"
 FILES = sorted([*ROOT.glob("manifests/**/*.yaml"), *ROOT.glob("crds/*.yaml")])
 KUSTOMIZATIONS = [path for path in FILES if path.name == "kustomization.yaml"]
