@@ -101,7 +101,7 @@ def test_dashboard_updates_live_during_a_burst_and_shows_the_nodes_that_a_placem
 ) -> None:
     with visit(browser, dashboard.url) as visitor:
         visitor.is_live()
-        expect(visitor.page.locator("#role")).to_have_text("Leads")
+        expect(visitor.page.locator("#role")).to_have_text("Leader")
         visitor.shows_figure("open", f"{NODES} of {NODES}")
         expect(visitor.page.locator("#rows tr")).to_have_count(NODES)
 
@@ -171,6 +171,7 @@ def test_dashboard_lists_an_unplaceable_sandbox_once_with_its_reasons(
         entry = visitor.page.locator("#entries > li").filter(has_text=f"{sandboxes.namespace}/giant")
         expect(entry).to_contain_text(f"no node: {NODES} ")
         visitor.shows_figure("waiting", "1")
+        visitor.shows_figure("waiting-note", "no eligible node yet")
         expect(entry).to_have_count(1)
         sandboxes.delete("giant")
         visitor.shows_figure("waiting", "0")
@@ -187,7 +188,7 @@ def test_dashboard_reconnects_after_an_operator_restart_and_reports_the_restart(
         before = sandbox_count(visitor)
 
         dashboard.program.kill()
-        expect(visitor.page.locator("#notice")).to_contain_text("The operator does not answer since")
+        expect(visitor.page.locator("#notice")).to_contain_text("The operator has not responded since")
         assert sandbox_count(visitor) == before, "the dashboard keeps its last snapshot"
         dashboard.program.restart()
 

@@ -155,6 +155,7 @@ def test_dashboard_has_landmarks_and_accessible_names_for_screen_readers(
             expect(page.get_by_label(name)).to_be_visible()
         table = page.get_by_role("table", name="Nodes")
         expect(table.get_by_role("columnheader")).to_have_count(9)
+        assert len(set(table.get_by_role("columnheader").all_inner_texts())) == 9, "no two columns share a name"
         expect(table.get_by_role("rowheader")).to_have_count(9)
         bar = visitor.row("node-0").get_by_role("img")
         expect(bar).to_have_accessible_name(
@@ -252,7 +253,34 @@ def test_dashboard_can_sort_and_filter_the_node_table(browser: Browser, server: 
         page.get_by_label("Find").fill("nothing like it")
         expect(page.locator("#no-nodes")).to_have_text("No node has that in its name or state.")
         page.get_by_label("Find").fill("")
+        page.get_by_label("Scale").select_option("to the fullest node")
         expect(page.locator("#end")).to_have_text("100 %")
+
+
+def test_bar_spans_the_whole_capacity_unless_the_legend_says_otherwise(browser, server):
+    server.show(a_snapshot(a_row("node-1", confirmed=38_400, unconfirmed=0, in_progress=0)))
+
+    with visit(browser, server.url) as visitor:
+        bar = visitor.page.locator(".bar .confirmed")
+        expect(bar).to_have_attribute("style", re.compile("width: 15%"))
+
+        visitor.page.get_by_label("Scale").select_option("to the fullest node")
+
+        expect(bar).to_have_attribute("style", re.compile("width: 75%"))
+        expect(visitor.page.locator("#track")).to_contain_text("20 % of capacity")
+
+
+def test_dashboard_warns_only_while_accounting_is_off(browser, server):
+    moment = a_snapshot(a_row("node-1"))
+    server.show(moment | {"view": "metrics"})
+
+    with visit(browser, server.url) as visitor:
+        warning = visitor.page.get_by_text("Accounting is off")
+        expect(warning).to_be_visible()
+
+        server.show(moment | {"view": "optimistic"})
+
+        expect(warning).to_be_hidden()
 
 
 def test_dashboard_shows_empty_state_messages_without_nodes_and_decisions(
@@ -277,7 +305,7 @@ def test_dashboard_distinguishes_a_connection_outage_from_an_operator_restart(
     with visit(browser, server.url) as visitor:
         visitor.is_live()
         server.stop()
-        expect(visitor.page.locator("#notice")).to_contain_text("does not answer since")
+        expect(visitor.page.locator("#notice")).to_contain_text("has not responded since")
         expect(visitor.row("node-1")).to_be_visible()
         visitor.screenshot("away")
         server.start()
@@ -296,7 +324,7 @@ def test_dashboard_of_a_standby_replica_names_the_leader(browser: Browser, serve
     server.show(moment)
 
     with visit(browser, server.url) as visitor:
-        expect(visitor.page.locator("#role")).to_have_text("Stands by; sandberth-operator-b_1 leads")
+        expect(visitor.page.locator("#role")).to_have_text("Standby; leader: sandberth-operator-b_1")
 
 
 def test_dashboard_charts_all_of_a_thousand_nodes_and_paginates_the_table(

@@ -47,7 +47,7 @@ function addRow(name) {
   const load = make("td", "load"), bar = make("div", "bar"); bar.setAttribute("role", "img");
   const parts = ["confirmed", "unconfirmed", "progress", "used", "reported"].map(part => bar.appendChild(make("i", part)));
   load.append(bar);
-  const cells = ["CPU", "Used", "Memory", "Memory used", scoring ? "Pods" : "Sandboxes", "Report"].map(label => { const td = make("td", "number"); td.dataset.label = label; return td; });
+  const cells = ["CPU held", "CPU used", "Memory reserved", "Memory used", scoring ? "Pods" : "Sandboxes", "Report age"].map(label => { const td = make("td", "number"); td.dataset.label = label; return td; });
   const state = make("td", "state"), tag = state.appendChild(make("span", "tag"));
   tr.append(th, load, ...cells, state);
   for (const td of tr.querySelectorAll("td")) td.setAttribute("role", "cell");
@@ -87,6 +87,7 @@ function drawNodes() {
   $("table").hidden = !shown.length; $("no-nodes").hidden = shown.length > 0;
   put($("no-nodes"), nodes.length ? "No node has that in its name or state." : "The cluster has no nodes.");
   put($("end"), percent(end));
+  put($("track"), `${end === 1 ? "" : `${percent(end)} of `}capacity, with overcommit`);
   put($("shown"), found.length === nodes.length && shown.length === found.length ? "" : `${whole.format(shown.length)} of ${whole.format(nodes.length)} shown`);
   $("more").hidden = shown.length === found.length; put($("more"), `Show ${Math.min(MORE, found.length - shown.length)} more`);
   drawQuay(end);
@@ -153,7 +154,7 @@ function entry(p) {
   body.append(make("p", "", p.message));
   if (p.candidates.length) {
     const table = make("table"), head = table.createTHead().insertRow(), rest = table.createTBody();
-    ["Candidate", "Score", "Accounted CPU", `Being ${verb()}`, "Report"].forEach((text, i) => { const th = make("th", i ? "number" : "", text); th.scope = "col"; head.append(th); });
+    ["Candidate", "Score", "Accounted CPU", `Being ${verb()}`, "Report age"].forEach((text, i) => { const th = make("th", i ? "number" : "", text); th.scope = "col"; head.append(th); });
     for (const [node, score, accounted, progress, age] of p.candidates) {
       const tr = rest.insertRow(); if (node === p.node) tr.className = "chosen";
       [node, score.toFixed(4), accounted, whole.format(progress), age === null ? "none" : duration(age)].forEach((text, i) => tr.append(make("td", i ? "number" : "name", text)));
@@ -202,12 +203,16 @@ function drawPodFigures(pods) {
   for (const e of document.querySelectorAll("[data-scoring]")) put(e.lastChild, e.dataset.scoring);
   for (const n of nodes) n.pods = pods.byNode[n.name];
   put($("sandboxes"), whole.format(nodes.reduce((sum, n) => sum + n.pods, 0))); put($("starting"), `${whole.format(pods.inProgress)} being bound`);
-  put($("waiting"), whole.format(latest[0]?.number ?? 0)); put($("queued"), "since this process started");
+  put($("waiting"), whole.format(latest[0]?.number ?? 0)); put($("waiting-note"), "since this process started");
 }
 function drawSandboxFigures(t) {
   put($("sandboxes"), whole.format(t.sandboxes));
-  put($("starting"), `${whole.format(t.starting)} starting` + (t.zombies ? `, ${plural(t.zombies, "zombie")}` : ""));
-  put($("waiting"), whole.format(t.waiting)); put($("queued"), t.queued ? `${whole.format(t.queued)} in the queue` : "the queue is empty");
+  const details = [`${whole.format(t.starting)} starting`];
+  if (t.queued) details.push(`${whole.format(t.queued)} to reconcile`);
+  if (t.zombies) details.push(plural(t.zombies, "zombie"));
+  put($("starting"), details.join(", "));
+  put($("waiting"), whole.format(t.waiting));
+  put($("waiting-note"), t.waiting ? "no eligible node yet" : "none is waiting");
 }
 function draw(s) {
   scoring = s.process.role === "scoring";
@@ -223,10 +228,11 @@ function draw(s) {
   put($("held"), whole.format(Math.round(held / 1000))); put($("limit"), all ? `${percent(held / all)} of ${whole.format(Math.round(all / 1000))}` : "");
   put($("cv"), s.spread.cv === null ? "–" : s.spread.cv.toFixed(3)); put($("peak"), s.spread.maxOverMean === null ? "nothing is placed" : `fullest: ${s.spread.maxOverMean.toFixed(2)} × mean`);
   $("accounting").hidden = false; put($("accounting"), `${s.view} mode`);
+  $("unaccounted").hidden = s.view !== "metrics";
   const role = s.process.role;
   $("role").hidden = false; $("role").dataset.tone = scoring || role === "leading" ? "good" : "warn";
-  put($("role"), scoring ? "Scores for kube-scheduler" : role === "leading" ? "Leads" : role === "starting" ? "Starting" : `Stands by; ${s.process.leader || "nobody"} leads`);
-  put($("no-entries"), scoring ? "None yet. Create a Pod with schedulerName: sandberth, and it shows here." : role === "standby" ? "This process stands by: the leader decides." : "None yet. Apply a Sandbox, and it shows here.");
+  put($("role"), scoring ? "Scores for kube-scheduler" : role === "leading" ? "Leader" : role === "starting" ? "Starting" : `Standby; leader: ${s.process.leader || "none"}`);
+  put($("no-entries"), scoring ? "None yet. Create a Pod with schedulerName: sandberth, and it shows here." : role === "standby" ? "This replica is on standby. Only the leader places Sandboxes." : "None yet. Apply a Sandbox, and it shows here.");
   put($("about"), `Read-only. Sandberth ${s.process.version}, up for ${duration(s.process.upSeconds)}.`);
   drawNodes(); drawPools(s.pools); drawSpread(s.spread); drawEntries(); drawFlags(s.flags, s.ignoredFlags, s.view);
 }
@@ -253,7 +259,7 @@ function lost() {
   if (document.hidden) return;
   if (life && !awaySince) {
     awaySince = new Date(); $("main").classList.add("away"); document.title = "Sandberth (away)"; noticeEnds = 0;
-    notice("bad", `${program()} does not answer since ${clock(awaySince)}. Its last data is shown below.`);
+    notice("bad", `${program()} has not responded since ${clock(awaySince)}. Its last data is shown below.`);
   }
   if (!life) notice("bad", "The operator does not answer, or sixteen dashboards are already open.");
   link("bad", life ? "Disconnected, trying again" : "No answer, trying again");
