@@ -1,0 +1,158 @@
+"""Upgrades an installation of the previous release with the manual's commands, and rolls it back.
+
+kwok only simulates the installation's Pods, so the operator of the installed version runs as a local process.
+"""
+
+import os
+import shlex
+import subprocess
+from contextlib import ExitStack
+
+import pytest
+
+from sandberth.kube import names
+from sandberth.lab.cluster.kubectl import run_kubectl
+from sandberth.lab.cluster.local import LocalCluster
+from tests import documents
+from tests.helm import CHART, RELEASE, ROOT, Helm, write_overlay
+from tests.integration.support.applying import wait_for_policies
+from tests.integration.support.cli import run_command
+from tests.integration.support.harness import Objects, operator_program, wait_for
+from tests.integration.support.pools import SMALL, Pool, settled_pod
+from tests.released import objects as released
+
+pytestmark = [pytest.mark.integration, pytest.mark.soak]
+
+PREVIOUS_RELEASE = "b21bd642"
+
+
+def documented(page, heading, replacements):
+    """Return the arguments of each command under a heading, with placeholders replaced."""
+    commands = documents.commands(ROOT / "docs" / page, heading)
+    assert commands
+    return [[str(replacements.get(word, word)) for word in shlex.split(command)[1:]] for command in commands]
+
+
+class WithHelm:
+    def __init__(self, cluster, previous, folder):
+        self._helm = Helm(folder, cluster.kubeconfig)
+        self._previous = previous
+
+    def install(self):
+        chart = self._previous / "charts/sandberth"
+        install = documented("install.md", "With Helm", {"charts/sandberth": chart})[0]
+        self._helm(*install, "--set=image.repository=sandberth,image.tag=previous")
+
+    def upgrade(self):
+        for arguments in documented("upgrade.md", "With Helm", {"charts/sandberth": CHART}):
+            self._helm(*arguments)
+
+    def roll_back(self):
+        self._helm("rollback", RELEASE, "--namespace", names.NAMESPACE, "--wait")
+
+
+class WithKustomize:
+    def __init__(self, cluster, previous, folder):
+        self._cluster = cluster
+        self._previous = write_overlay(folder / "previous", checkout=previous)
+        self._current = write_overlay(folder / "current")
+
+    def install(self):
+        run_kubectl(self._cluster, "apply", "-k", str(self._previous))
+        run_kubectl(self._cluster, "-n", names.NAMESPACE, "rollout", "status", "deployment/sandberth-operator")
+
+    def upgrade(self):
+        paths = {"path/to/crds": ROOT / "crds", "sandberth": self._current}
+        for arguments in documented("upgrade.md", "With Kustomize", paths):
+            run_kubectl(self._cluster, *arguments)
+
+    def roll_back(self):
+        self.install()
+
+
+@pytest.fixture(scope="module")
+def previous(tmp_path_factory):
+    """A checkout of the previous release."""
+    folder = tmp_path_factory.mktemp("previous")
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", PREVIOUS_RELEASE])
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    return folder
+
+
+@pytest.fixture
+def empty_cluster():
+    name = f"rollback-{os.getpid()}"
+    try:
+        yield LocalCluster.up(name, nodes=2, scheduler=True)
+    finally:
+        LocalCluster(name).down()
+
+
+def stored(objects):
+    """Return the Sandboxes, pools and Pods from before the upgrade. Their resourceVersions show any write."""
+    return {
+        (kind, namespace, body["metadata"]["name"]): body
+        for kind in ("Sandbox", "SandboxPool", "Pod")
+        for namespace in ("phases", "warm")
+        for body in objects.list(kind, namespace)
+    }
+
+
+def assert_places_a_sandbox(objects, namespace, count):
+    """Also wait for the node's status, by when the operator has reconciled the existing Sandboxes."""
+    sandboxes = released.a_home(objects, namespace)
+    sandboxes.apply(placement=released.on(released.OTHER_NODE))
+    assert sandboxes.has_phase("Running")["placement"]["flags"]["alpha"] == 35
+
+    def counted():
+        capacity = objects.get("NodeCapacity", released.OTHER_NODE) or {}
+        return capacity.get("status", {}).get("view", {}).get("sandboxes")
+
+    wait_for(lambda: counted() == count, 40, "the node counts the Sandbox")
+
+
+@pytest.mark.parametrize("tool", [WithHelm, WithKustomize])
+def test_upgrade_and_rollback_leave_sandboxes_pools_and_pods_untouched(empty_cluster, previous, tmp_path, tool):
+    installer = tool(empty_cluster, previous, tmp_path)
+    installer.install()
+    objects = Objects(empty_cluster, tmp_path / "discovery.json")
+    wait_for_policies(objects)
+    run_command(empty_cluster.kubeconfig, "flags", "set", "best-of-k-alpha=35")
+    operator = operator_program(empty_cluster, tmp_path, lease_duration="15s")
+
+    def run_operator_of(checkout):
+        assert operator.stop() == 0
+        operator.environment = {"PYTHONPATH": str(checkout / "operator")}
+        operator.restart()
+
+    with ExitStack() as stack:
+        stack.callback(operator.kill)
+        run_operator_of(previous)
+        phases = released.a_home(objects, "phases")
+        released.fill(phases)
+        warm = released.a_home(objects, "warm")
+        template = SMALL | {"placement": released.on(released.NODE)}
+        pool = Pool(objects, "warm", template).full()
+        warm.apply("claimed", template)
+        settled_pod(warm, "claimed")
+        assert_places_a_sandbox(objects, "installed", count=1)
+        pool.shows(reason="Full", ready=1, used=1, hits=1)
+        wait_for(lambda: names.RESYNC_ANNOTATION not in str(objects.list("Pod", "warm")), what="the claim is complete")
+        before = stored(objects)
+
+        installer.upgrade()
+        run_operator_of(ROOT)
+        assert_places_a_sandbox(objects, "upgraded", count=2)
+        assert stored(objects) == before
+
+        installer.roll_back()
+        run_operator_of(previous)
+        assert_places_a_sandbox(objects, "rolled-back", count=3)
+        assert stored(objects) == before
+
+        phases.patch("pending", spec={"placement": None})
+        phases.has_phase("Running", "pending")
+        (warm_pod,) = pool.pods()
+        warm.apply("later", template)
+        assert settled_pod(warm, "later")["metadata"]["name"] == warm_pod
+        assert "cannot be read" not in operator.log.read_text()
