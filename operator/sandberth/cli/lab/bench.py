@@ -193,6 +193,12 @@ def run_bench(
             "--as-tenant", help="With --bed: run as a user subject to flow control (administrators are exempt)."
         ),
     ] = False,
+    scheduler_rate_limit: Annotated[
+        bool,
+        typer.Option(
+            "--scheduler-rate-limit", help="With --bed: keep kube-scheduler's default of 50 requests per second."
+        ),
+    ] = False,
     report_interval: Annotated[
         str, typer.Option(callback=checked_by(duration_seconds), help="With --bed: time between node reports.")
     ] = "20s",
@@ -219,7 +225,13 @@ def run_bench(
         raise typer.BadParameter("--burst and --rate cannot be used together")
     if not count and not singles:
         raise typer.BadParameter("with --count 0 and no --singles there is nothing to do")
-    given = {"background": background, "flag": flag, "as-tenant": as_tenant, "keep": keep}
+    given = {
+        "background": background,
+        "flag": flag,
+        "as-tenant": as_tenant,
+        "scheduler-rate-limit": scheduler_rate_limit,
+        "keep": keep,
+    }
     if not bed and (name := next(filter(given.get, given), None)):
         raise typer.BadParameter(f"--{name} requires --bed")
     targets = tuple(dict.fromkeys(each for each in (compare or target).split(",") if each))
@@ -268,7 +280,19 @@ def run_bench(
         plan = None
         scores = SCORED_POD_TARGET in targets
         if bed:
-            plan = ClusterPlan(bed, bed_nodes, bed_node_cpu, usage, interval, flags, seed, keep, as_tenant, scores)
+            plan = ClusterPlan(
+                bed,
+                bed_nodes,
+                bed_node_cpu,
+                usage,
+                interval,
+                flags,
+                seed,
+                keep,
+                as_tenant,
+                scores,
+                scheduler_rate_limit=scheduler_rate_limit,
+            )
         content, runs = measure(parameters, plan, kubeconfig, display_for_stderr(), output_dir, clean=clean)
     _print(content, runs, output, output_dir)
     if plan is not None and keep:

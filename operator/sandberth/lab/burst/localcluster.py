@@ -9,6 +9,7 @@ from typing import Any
 from sandberth.kube.api.paths import capacity_path
 from sandberth.lab.burst.background import background_millicores, simulate_background
 from sandberth.lab.cluster import services
+from sandberth.lab.cluster.controlplane import ClusterFolder, write_scheduler_config
 from sandberth.lab.cluster.display import Display
 from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.kubectl import run_kubectl
@@ -37,6 +38,7 @@ class ClusterPlan:
     as_tenant: bool = False
     scores: bool = False  # Whether to also start the optional `sandberth` scheduler.
     node_memory: str = "512Gi"
+    scheduler_rate_limit: bool = False  # Whether kube-scheduler keeps its default limit on requests.
 
 
 def start_cluster(plan: ClusterPlan, display: Display, cleanup: ExitStack) -> LocalCluster:
@@ -55,6 +57,10 @@ def start_cluster(plan: ClusterPlan, display: Display, cleanup: ExitStack) -> Lo
         progress=display,
         cleanup=cleanup,
     )
+    if plan.scheduler_rate_limit:
+        cluster.stop_program("kube-scheduler")
+        write_scheduler_config(ClusterFolder(cluster.directory), rate_limited=True)
+        cluster.start_program("kube-scheduler")
     with display.step("installing Sandberth, and starting the operator and the reporter"):
         services.install(cluster)
         if plan.background is not None:

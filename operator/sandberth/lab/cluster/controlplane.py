@@ -95,7 +95,12 @@ def write_client_configs(folder: ClusterFolder, server: str) -> None:
             user=client,
             credentials=client_credentials(folder.pki, client),
         )
-    connection = {"kubeconfig": str(folder.client_kubeconfig("kube-scheduler")), **SCHEDULER_RATE}
+    write_scheduler_config(folder)
+
+
+def write_scheduler_config(folder: ClusterFolder, *, rate_limited: bool = False) -> None:
+    rate = {} if rate_limited else SCHEDULER_RATE
+    connection = {"kubeconfig": str(folder.client_kubeconfig("kube-scheduler")), **rate}
     configuration = {
         "apiVersion": "kubescheduler.config.k8s.io/v1",
         "kind": "KubeSchedulerConfiguration",

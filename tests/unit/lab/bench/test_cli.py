@@ -151,6 +151,7 @@ def test_bench_without_matplotlib_succeeds_and_prints_the_install_command(
         "--background 0-96",
         "--keep",
         "--as-tenant",
+        "--scheduler-rate-limit",
         "--flag a=b",
         "--bed x --background 9-1",
         "--bed x --flag no-such-flag=1",
