@@ -42,12 +42,17 @@ def on_config(config: MkDocsConfig) -> MkDocsConfig:
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Add the files outside docs/ that pages link to."""
-    for page in list(files.documentation_pages()):
+    pages = list(files.documentation_pages())
+    while pages:
+        page = pages.pop()
         for link in LINK.findall(page.content_string):
             found = PurePosixPath(_in_site(PurePosixPath(page.src_uri), link))
             if found.is_relative_to(COPIES) and files.get_file_from_path(str(found)) is None:
                 content = (REPOSITORY / found.relative_to(COPIES)).read_text()
-                files.append(File.generated(config, str(found), content=content))
+                copy = File.generated(config, str(found), content=content)
+                files.append(copy)
+                if copy.is_documentation_page():
+                    pages.append(copy)
     return files
 
 
