@@ -82,7 +82,7 @@ jobs:
       - uses: actions/cache@v6
         with:
           path: ~/.cache/sandberth/programs
-          key: "gvisor-${{ runner.os }}-${{ hashFiles('operator/sandberth/lab/cluster/gomod/**', 'tests/gvisor/programs.py') }}"
+          key: "gvisor-${{ runner.os }}-${{ hashFiles('operator/sandberth/lab/cluster/gomod/**', 'tests/long/gvisor/programs.py') }}"
           restore-keys: "gvisor-${{ runner.os }}-"
       - run: make test-gvisor
       - if: failure()
@@ -97,11 +97,11 @@ jobs:
       - uses: actions/setup-python@v7
         with: {python-version: "3.11"}
       - uses: actions/setup-go@v7
-        with: {go-version-file: tests/autoscaler/gomod/karpenter/go.mod, cache: false}
+        with: {go-version-file: tests/long/autoscaler/gomod/karpenter/go.mod, cache: false}
       - uses: actions/cache@v6
         with:
           path: ~/.cache/sandberth/programs
-          key: "autoscaler-${{ runner.os }}-${{ hashFiles('operator/sandberth/lab/cluster/gomod/**', 'tests/autoscaler/gomod/**') }}"
+          key: "autoscaler-${{ runner.os }}-${{ hashFiles('operator/sandberth/lab/cluster/gomod/**', 'tests/long/autoscaler/gomod/**') }}"
           restore-keys: "autoscaler-${{ runner.os }}-"
       - run: make test-autoscaler
       - if: failure()

@@ -16,16 +16,16 @@ bench-warm: programs ## compare warm and cold starts on 100 simulated nodes: bui
 		--concurrency 100 --repeat $(REPEAT) --singles 200 --output-dir build/warm $(OPTIONS)
 
 bench-warm-kind: venv ## time to a program's first output, warm and cold, on the cluster of make kind (OPTIONS=--help)
-	$(BIN)/python -m tests.bench.warm_starts $(if $(POOL),--pool $(POOL)) $(OPTIONS)
+	$(BIN)/python -m tests.long.bench.warm_starts $(if $(POOL),--pool $(POOL)) $(OPTIONS)
 
 bench-copy: venv ## compare sandberth cp with kubectl cp, on the cluster of make kind (OPTIONS=--help)
-	$(BIN)/python -m tests.bench.copies $(OPTIONS)
+	$(BIN)/python -m tests.long.bench.copies $(OPTIONS)
 
 bench-exec: venv ## compare exec with the official Python client's, on the cluster of make kind (OPTIONS=--help)
-	$(BIN)/python -m tests.bench.commands $(OPTIONS)
+	$(BIN)/python -m tests.long.bench.commands $(OPTIONS)
 
 bench-inspect: venv docker frameworks ## 20 Inspect samples at once, with and without reuse of shells, in the kindtest cluster
-	$(BIN)/pytest -q -s tests/bench/inspect_samples.py
+	$(BIN)/pytest -q -s tests/long/bench/inspect_samples.py
 
 # 30 Pods for each node can even out a background of up to 30 times their size. A Pod without requests counts as 100m.
 PAIRS ?= 5
@@ -33,24 +33,24 @@ BENCH_SCHEDULER = $(BIN)/sandberth bench --bed scheduler --bed-nodes 20 --compar
 bench-scheduler: programs ## compare the scheduler sandberth with kube-scheduler alone, with and without requests: build/scheduler (PAIRS=5)
 	$(BENCH_SCHEDULER) --bed-node-cpu 64 --background 0-30 --cpu 1 --memory 1Gi --output-dir build/scheduler/requests
 	$(BENCH_SCHEDULER) --bed-node-cpu 8 --background 0-3 --cpu 100m --no-requests --output-dir build/scheduler/no-requests
-	$(BIN)/python -m tests.bench.scheduler_gate build/scheduler/*/bench.json
+	$(BIN)/python -m tests.long.bench.scheduler_gate build/scheduler/*/bench.json
 
 bench-placement: programs ## compare placement with kube-scheduler's: images, load and sizes: build/placement.json (OPTIONS=--help)
-	$(BIN)/python -m tests.bench.scorecard --seed $(SEED) $(OPTIONS)
+	$(BIN)/python -m tests.long.bench.scorecard --seed $(SEED) $(OPTIONS)
 
 bench-memory: venv docker ## work lost to overcommitted memory on real kubelets, against plain Pods (an hour and 20 GiB; OPTIONS=--prepared, or --help)
-	$(BIN)/python -m tests.bench.memory --seed $(SEED) $(OPTIONS)
+	$(BIN)/python -m tests.long.bench.memory --seed $(SEED) $(OPTIONS)
 
 bench-gate: programs ## check for performance regressions relative to plain Pods (2 minutes)
 	$(BIN)/sandberth bench --bed gate --bed-nodes 100 --compare sandbox,pod --count 300 --cpu 1 --memory 1Gi --burst \
 		--repeat 5 --output-dir build/gate
-	$(BIN)/python -m tests.bench.gate build/gate/bench.json
+	$(BIN)/python -m tests.long.bench.gate build/gate/bench.json
 
 scale: programs ## 10,000 Sandboxes on 1,000 simulated nodes: memory, a restart, a storm of reports (OPTIONS=--help)
-	$(BIN)/python -m tests.scale.scale $(OPTIONS)
+	$(BIN)/python -m tests.long.scale.scale $(OPTIONS)
 
 bench-requests: programs ## measure the API server's cost for each kind of request
-	$(BIN)/python -m tests.bench.request_cost
+	$(BIN)/python -m tests.long.bench.request_cost
 
 bench-decisions: venv ## benchmarks of single decisions
-	$(BIN)/pytest -q tests/bench --benchmark-only --benchmark-columns=min,median,max,rounds
+	$(BIN)/pytest -q tests/long/bench --benchmark-only --benchmark-columns=min,median,max,rounds

@@ -52,8 +52,8 @@ test-newest: test-programs ## tests that depend on the API server, on the newest
 	SANDBERTH_BUILD=kube-apiserver $(PARALLEL_PYTEST) -m "versions and not soak" tests/integration
 
 test-autoscaler: programs ## Sandboxes and plain Pods under Karpenter (7 minutes; Go builds it once: 4 more)
-	$(BIN)/python -m tests.autoscaler.karpenter
-	$(BIN)/pytest -q -s tests/autoscaler
+	$(BIN)/python -m tests.long.autoscaler.karpenter
+	$(BIN)/pytest -q -s tests/long/autoscaler
 
 coverage: test-programs ## line and branch coverage of core/ and control/ by the unit and integration tests
 	$(BIN)/coverage erase
@@ -72,14 +72,14 @@ test-kind-alone: venv docker frameworks
 	$(BIN)/pytest -q -m "alone and not soak" tests/kind
 
 count-evaluations: programs ## which of Inspect's public evaluations the provider accepts, with dry runs (OPTIONS=--warnings)
-	$(BIN)/python -m tests.evaluations $(OPTIONS)
+	$(BIN)/python -m tests.long.evaluations $(OPTIONS)
 
 GVISOR_TESTS = $(patsubst %,tests/kind/%.py,adapters/test_frameworks security/test_untrusted_code sandboxes/test_pools \
 	client/test_commands client/test_client client/test_files_and_ports) \
 	tests/kind/client/test_broken_connections.py::test_command_can_neither_find_nor_delete_its_stored_output
 test-gvisor: venv docker frameworks ## commands, files, pools and frameworks under gVisor, in the kindtest cluster (Go builds it once)
-	$(BIN)/python -m tests.gvisor.programs --check 2>/dev/null || $(INSTALL) hack/pins/constraints-go.txt
-	$(BIN)/python -m tests.gvisor.programs
+	$(BIN)/python -m tests.long.gvisor.programs --check 2>/dev/null || $(INSTALL) hack/pins/constraints-go.txt
+	$(BIN)/python -m tests.long.gvisor.programs
 	SANDBERTH_TEST_GVISOR=1 $(BIN)/pytest -q -n 3 --maxschedchunk 1 -m "not alone and not soak" $(GVISOR_TESTS)
 
 test-kind-up: venv docker ## start the kindtest cluster without running tests

@@ -19,10 +19,10 @@ from sandberth.lab.cluster.kind.cluster import KindCluster
 from sandberth.lab.cluster.kind.deploy import deploy
 from sandberth.lab.cluster.places import locked
 from sandberth.lab.cluster.progress import PlainProgress
-from tests.gvisor.node import RUNTIME, RUNTIME_CLASS, UNDER_GVISOR, add_gvisor
 from tests.kind.driver import ClusterDriver, new_namespace
 from tests.kind.installation import FlagsMap
 from tests.kind.resources import wait_until_quiet
+from tests.long.gvisor.node import RUNTIME, RUNTIME_CLASS, UNDER_GVISOR, add_gvisor
 
 NAME = os.environ.get("SANDBERTH_TEST_BED", "kindtest")
 WORKERS = 2

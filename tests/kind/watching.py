@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from tests.kind.driver import ClusterDriver, Object, path_of
-from tests.watching import watched
+from tests.support.watching import watched
 
 
 class Recording:

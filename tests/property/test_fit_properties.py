@@ -7,7 +7,7 @@ from sandberth.core.accounting.ledger import PodAllocation
 from sandberth.core.nodes.facts import Allocatable
 from sandberth.core.placement.fit import divided_cpu, shortage
 from sandberth.core.resources import Requests, Resources
-from tests.builders import a_fleet, a_node, some_requirements
+from tests.support.builders import a_fleet, a_node, some_requirements
 
 AMOUNTS = st.integers(0, 12)
 SIZES = st.builds(Resources, AMOUNTS, AMOUNTS)

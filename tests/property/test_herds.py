@@ -19,8 +19,18 @@ from sandberth.core.placement.lastresorts import LAST_RESORTS
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.request import Offer
 from sandberth.core.placement.sampling import Sampler
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, some_requirements
-from tests.placing import place
+from tests.support.builders import (
+    GIB,
+    NOW_S,
+    a_fleet,
+    a_node,
+    a_pod,
+    a_report,
+    a_size,
+    an_allocatable,
+    some_requirements,
+)
+from tests.support.placing import place
 
 SEED_COUNT = int(os.environ.get("SANDBERTH_HERDS", "30"))
 SEEDS = [pytest.param(seed, marks=[] if seed % 5 == 0 else [pytest.mark.slow]) for seed in range(SEED_COUNT)]

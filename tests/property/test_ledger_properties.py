@@ -18,8 +18,8 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invaria
 from sandberth.core.accounting.ledger import Ledger, PodAllocation
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.resources import Requests, Resources
-from tests.builders import NOW_S, a_report
-from tests.prove.sums import verify_sums
+from tests.long.prove.sums import verify_sums
+from tests.support.builders import NOW_S, a_report
 
 NAMES = ("a", "b", "c")
 NAME = st.sampled_from(NAMES)

@@ -1,6 +1,6 @@
-"""Runs the random schedules of `tests/prove` against the ledger, both in a seeded loop and through Hypothesis.
+"""Runs the random schedules of `tests/long/prove` against the ledger, both in a seeded loop and through Hypothesis.
 
-`make prove` runs far more of them. `python -m tests.prove.prove --seed N` repeats a schedule that failed.
+`make prove` runs far more of them. `python -m tests.long.prove.prove --seed N` repeats a schedule that failed.
 """
 
 import os
@@ -15,12 +15,12 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from sandberth.core.nodes.report import Report
-from tests.prove import cases
-from tests.prove.checks import ledger_state
-from tests.prove.mutants import MUTANTS, Mutant
-from tests.prove.prove import MOVES, first_fault
-from tests.prove.rules import WEIGHTS, Schedule
-from tests.prove.simulated_operator import SimulatedOperator, facts_as_answers
+from tests.long.prove import cases
+from tests.long.prove.checks import ledger_state
+from tests.long.prove.mutants import MUTANTS, Mutant
+from tests.long.prove.prove import MOVES, first_fault
+from tests.long.prove.rules import WEIGHTS, Schedule
+from tests.long.prove.simulated_operator import SimulatedOperator, facts_as_answers
 
 BATCH = 250
 FIRST = 1_000_000 if os.environ.get("CI") else Random().randrange(10**9)
@@ -34,7 +34,7 @@ def test_capacity_ledger_invariants_hold_in_random_sequences_of_cluster_events(b
 
     _, _, seed, text = first_fault(range(first, first + BATCH))
 
-    assert seed < 0, f"python -m tests.prove.prove --seed {seed}: {text}"
+    assert seed < 0, f"python -m tests.long.prove.prove --seed {seed}: {text}"
 
 
 @pytest.mark.parametrize("case", cases.CASES, ids=lambda case: case.__name__)

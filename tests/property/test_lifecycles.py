@@ -23,8 +23,8 @@ from hypothesis.stateful import (
 )
 
 from sandberth.kube.api.errors import ApiError
-from tests.builders import a_fleet, a_node
 from tests.property import kubelet
+from tests.support.builders import a_fleet, a_node
 from tests.unit.control.placing.test_claims import SPEC, PoolHarness
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 

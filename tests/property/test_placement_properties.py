@@ -19,9 +19,9 @@ from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import MAX_CARDS_PER_NODE, Sampler
 from sandberth.core.placement.spare import needed_nodes
 from sandberth.core.resources import Requests, Resources
-from tests.builders import NOW_S, a_fleet, a_node, a_report, an_allocatable, settings_of
-from tests.placing import choose, place
-from tests.prove.sums import verify_sums
+from tests.long.prove.sums import verify_sums
+from tests.support.builders import NOW_S, a_fleet, a_node, a_report, an_allocatable, settings_of
+from tests.support.placing import choose, place
 
 UIDS = st.sampled_from([f"uid-{number}" for number in range(6)])
 NAMES = st.sampled_from(["n0", "n1", "n2", "n3"])

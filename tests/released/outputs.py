@@ -26,7 +26,7 @@ from sandberth.lab.cluster.processes import Process
 from sandberth.lab.cluster.running import RunningPrograms
 from sandberth.lab.cluster.state import ClusterOptions, ClusterState
 from sandberth.lab.statistics import rounded
-from tests.http_fake import Reply, http_fake
+from tests.support.http_fake import Reply, http_fake
 from tests.unit.bench_builders import a_record, a_run
 
 TYPES = {

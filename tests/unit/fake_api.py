@@ -18,7 +18,7 @@ from sandberth.core.placement.fleet import Fleet
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.resources.poddecoding import convert_pod
-from tests.builders import a_fleet
+from tests.support.builders import a_fleet
 
 Object = dict[str, Any]
 # `Harness.step` reconciles a Sandbox a second time if the controller requeues it within MOMENT_SECONDS.

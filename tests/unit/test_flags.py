@@ -11,7 +11,7 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import Sampler
 from sandberth.flags import KEYS, Flags, nearest_key, read, read_configmap
-from tests.wrongflags import WRONG
+from tests.support.wrongflags import WRONG
 
 OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
 RECONCILED = "sandbox-placement-id-reconciliation"

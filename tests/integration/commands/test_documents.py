@@ -14,7 +14,14 @@ from pathlib import Path
 import pytest
 
 from sandberth.lab.cluster.places import cache_directory
-from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, difference, explained_numbers, objects
+from tests.support.documents import (
+    PAGES_FROM_A_CHECKOUT,
+    PAGES_ON_A_CLUSTER,
+    blocks,
+    difference,
+    explained_numbers,
+    objects,
+)
 
 pytestmark = pytest.mark.integration
 

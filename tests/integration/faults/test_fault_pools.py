@@ -3,10 +3,10 @@
 import pytest
 
 from sandberth.kube import names
-from tests.chaos.rules import Fault, Rule
 from tests.integration.support.harness import wait_for
 from tests.integration.support.pools import SMALL, Pool, settled_pod
 from tests.integration.support.sandboxes import Sandboxes
+from tests.long.chaos.rules import Fault, Rule
 
 pytestmark = pytest.mark.integration
 

@@ -9,11 +9,11 @@ from typing import Self
 
 import pytest
 
-from tests.chaos.rules import Fault, Rule
 from tests.integration.conftest import Kubectl
 from tests.integration.support.faulty import Faulty
 from tests.integration.support.harness import Objects, wait_for
 from tests.integration.support.sandboxes import Sandboxes, attempt_of, wait_until_views_match_pods
+from tests.long.chaos.rules import Fault, Rule
 
 pytestmark = [pytest.mark.integration, pytest.mark.soak]
 

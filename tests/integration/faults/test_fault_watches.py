@@ -9,11 +9,11 @@ import pytest
 
 from sandberth.kube import names
 from sandberth.lab.cluster.local import LocalCluster
-from tests.chaos.rules import Fault, Rule
 from tests.integration.conftest import Kubectl
 from tests.integration.support.faulty import STREAMS, Faulty, faulty_operator
 from tests.integration.support.harness import Objects, OperatorProgram, restart_control_plane, wait_for
 from tests.integration.support.sandboxes import Sandboxes, ready_pod
+from tests.long.chaos.rules import Fault, Rule
 
 pytestmark = pytest.mark.integration
 

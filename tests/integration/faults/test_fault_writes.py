@@ -7,8 +7,6 @@ from contextlib import closing
 
 import pytest
 
-from tests.chaos.proxy import LOOPBACK
-from tests.chaos.rules import Fault, Rule
 from tests.integration.conftest import Kubectl
 from tests.integration.support.applying import an_image_spec
 from tests.integration.support.faulty import Faulty
@@ -16,6 +14,8 @@ from tests.integration.support.harness import Object, Objects, wait_for
 from tests.integration.support.history import History
 from tests.integration.support.node_group import slow_creates
 from tests.integration.support.sandboxes import Sandboxes, ready_pod, wait_until_views_match_pods
+from tests.long.chaos.proxy import LOOPBACK
+from tests.long.chaos.rules import Fault, Rule
 
 pytestmark = pytest.mark.integration
 

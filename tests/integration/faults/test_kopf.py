@@ -18,7 +18,7 @@ from sandberth.control.settings import Settings
 from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
 from tests.integration.support.harness import wait_for
 from tests.integration.support.sandboxes import Sandboxes
-from tests.scripted_server import scripted_server
+from tests.support.scripted_server import scripted_server
 
 pytestmark = pytest.mark.integration
 

@@ -13,7 +13,7 @@ from sandberth.kube import names
 from tests.integration.support.applying import Kubectl
 from tests.integration.support.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.support.sandboxes import Sandboxes
-from tests.wrongflags import WRONG
+from tests.support.wrongflags import WRONG
 
 pytestmark = pytest.mark.integration
 Flags = Callable[..., None]

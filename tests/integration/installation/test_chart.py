@@ -17,7 +17,7 @@ from sandberth.cli.doctor.checks.objects import OLDEST_MINOR
 from sandberth.cli.root import app
 from sandberth.flags import KEYS, Flags, read, read_configmap
 from sandberth.kube import names
-from tests.helm import CHART, KEEP, ROOT, Helm, Object, by_name, kustomize, labels, write_overlay
+from tests.support.helm import CHART, KEEP, ROOT, Helm, Object, by_name, kustomize, labels, write_overlay
 
 pytestmark = pytest.mark.integration
 

@@ -20,12 +20,12 @@ from sandberth.flags import INSTALLED_ANNOTATION
 from sandberth.kube import names
 from sandberth.lab.cluster.kind.image import DEFAULT_TAG
 from sandberth.lab.cluster.local import LocalCluster
-from tests import documents
-from tests.helm import CHART, RELEASE, ROOT, Helm, kustomize, write_overlay
 from tests.integration.support.applying import a_sandbox, an_image_spec, refusal, refusal_of, wait_for_policies
 from tests.integration.support.cli import run_command
 from tests.integration.support.harness import Objects, operator_program, wait_for
 from tests.integration.support.release import CHART_PACKAGE, make_release
+from tests.support import documents
+from tests.support.helm import CHART, RELEASE, ROOT, Helm, kustomize, write_overlay
 
 pytestmark = pytest.mark.integration
 

@@ -9,8 +9,8 @@ import pytest
 import yaml
 
 from sandberth.lab.cluster.local import LocalCluster
-from tests.helm import ROOT, Helm, by_name
 from tests.integration.support.release import CHART_PACKAGE, IMAGE, SOURCE_ARCHIVE, WHEEL, make_release
+from tests.support.helm import ROOT, Helm, by_name
 
 pytestmark = pytest.mark.integration
 

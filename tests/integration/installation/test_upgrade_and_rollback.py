@@ -13,13 +13,13 @@ import pytest
 from sandberth.kube import names
 from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster
-from tests import documents
-from tests.helm import CHART, RELEASE, ROOT, Helm, write_overlay
 from tests.integration.support.applying import wait_for_policies
 from tests.integration.support.cli import run_command
 from tests.integration.support.harness import Objects, operator_program, wait_for
 from tests.integration.support.pools import SMALL, Pool, settled_pod
 from tests.released import objects as released
+from tests.support import documents
+from tests.support.helm import CHART, RELEASE, ROOT, Helm, write_overlay
 
 pytestmark = [pytest.mark.integration, pytest.mark.soak]
 

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.exposition import labels_by_metric, value_of
 from tests.integration.conftest import Kubectl
 from tests.integration.support.applying import an_image_spec
 from tests.integration.support.harness import Objects, OperatorProgram, wait_for
 from tests.integration.support.manual_reporter import ManualReporter
 from tests.integration.support.node_group import NodeGroup
 from tests.integration.support.prometheus import program, prometheus
+from tests.support.exposition import labels_by_metric, value_of
 
 pytestmark = pytest.mark.integration
 

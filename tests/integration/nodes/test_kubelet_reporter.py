@@ -12,12 +12,12 @@ import pytest
 from sandberth.kube import names
 from sandberth.lab.cluster.kubeconfig import write_kubeconfig
 from sandberth.lab.cluster.local import LocalCluster
-from tests.certificates import Pair, self_signed
-from tests.http_fake import HttpFake, Reply, http_fake
 from tests.integration.conftest import Kubectl
 from tests.integration.support.harness import Objects, Program, wait_for
 from tests.integration.support.reports import ReporterSetup, uid_of
-from tests.kubelet_documents import a_pod_document, a_pod_list, a_summary
+from tests.support.certificates import Pair, self_signed
+from tests.support.http_fake import HttpFake, Reply, http_fake
+from tests.support.kubelet_documents import a_pod_document, a_pod_list, a_summary
 
 pytestmark = pytest.mark.integration
 

@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 import pytest
 
 from sandberth.kube import names
-from tests.exposition import value_of
 from tests.integration.support.applying import an_image_spec
 from tests.integration.support.cli import run_command
 from tests.integration.support.harness import wait_for
@@ -14,6 +13,7 @@ from tests.integration.support.manual_reporter import ManualReporter
 from tests.integration.support.node_group import condition
 from tests.integration.support.pools import Pool
 from tests.integration.support.reports import ReporterSetup
+from tests.support.exposition import value_of
 
 pytestmark = pytest.mark.integration
 

@@ -6,12 +6,12 @@ import sys
 import pytest
 
 from sandberth.kube import names
-from tests.exposition import value_of
 from tests.integration.sandboxes.test_network import OPERATOR
 from tests.integration.support.applying import an_image_spec, pod_refusal, refusal
 from tests.integration.support.harness import wait_for
 from tests.integration.support.node_group import PENDING, a_sized_template, condition
 from tests.integration.support.pools import Pool
+from tests.support.exposition import value_of
 
 pytestmark = pytest.mark.integration
 

@@ -8,7 +8,6 @@ import pytest
 
 from sandberth.kube import names
 from sandberth.lab.cluster import services
-from tests.exposition import value_of
 from tests.integration.conftest import temporary_namespace
 from tests.integration.support.applying import an_image_spec
 from tests.integration.support.cli import run_command
@@ -18,6 +17,7 @@ from tests.integration.support.node_group import PENDING, VIEW_SECONDS, conditio
 from tests.integration.support.pools import Pool
 from tests.integration.support.sandboxes import Sandboxes, attempt_of, simulate
 from tests.integration.support.webhook import mutating_webhook
+from tests.support.exposition import value_of
 
 pytestmark = pytest.mark.integration
 SMALL = an_image_spec("100m", "64Mi")

@@ -16,10 +16,10 @@ from playwright.sync_api import expect
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster
-from tests.exposition import labels_by_metric
 from tests.integration.support.browser import chromium, visit
 from tests.integration.support.cli import run_command
 from tests.integration.support.harness import wait_for
+from tests.support.exposition import labels_by_metric
 
 pytestmark = pytest.mark.integration
 

@@ -22,7 +22,6 @@ from sandberth.kube.podbuilding.template import DEFAULT_SCHEDULER
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.places import cache_directory
-from tests.exposition import value_of
 from tests.integration.conftest import ROOT, Kubectl, temporary_namespace
 from tests.integration.placement.test_scheduler_path import (
     HOSTNAME,
@@ -37,6 +36,7 @@ from tests.integration.placement.test_scheduler_path import (
 from tests.integration.support.harness import Object, Objects, operator_program, wait_for
 from tests.integration.support.manual_reporter import ManualReporter
 from tests.integration.support.node_group import NodeGroup, a_sized_template, condition, node_group_in
+from tests.support.exposition import value_of
 
 pytestmark = pytest.mark.integration
 

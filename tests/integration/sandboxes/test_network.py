@@ -9,13 +9,13 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from sandberth.kube import names
-from tests import documents
 from tests.integration.conftest import ROOT
 from tests.integration.support.applying import a_template_spec, an_image_spec, refusal, refusal_of
 from tests.integration.support.faulty import faulty_operator
 from tests.integration.support.harness import operator_program, wait_for
 from tests.integration.support.pools import SMALL, Pool, pool_body, settled_pod
 from tests.integration.support.sandboxes import Sandboxes, ready_pod
+from tests.support import documents
 
 pytestmark = pytest.mark.integration
 

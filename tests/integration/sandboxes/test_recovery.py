@@ -5,10 +5,10 @@ import time
 import pytest
 
 from sandberth.kube import names
-from tests.exposition import value_of
 from tests.integration.support.harness import AuditLog, Object, Objects, OperatorProgram, wait_for
 from tests.integration.support.node_group import NodeGroup, condition, pod_creates
 from tests.integration.support.sandboxes import Sandboxes, attempt_of, ready_pod, simulate, wait_until_views_match_pods
+from tests.support.exposition import value_of
 
 pytestmark = pytest.mark.integration
 

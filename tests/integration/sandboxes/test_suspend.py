@@ -7,11 +7,11 @@ import pytest
 from typer.testing import CliRunner
 
 from sandberth.cli.root import app
-from tests.chaos.rules import Fault, Rule
 from tests.integration.support.harness import wait_for
 from tests.integration.support.node_group import node_group_in
 from tests.integration.support.pools import Pool, pods_of, settled_pod
 from tests.integration.support.sandboxes import Sandboxes, attempt_of, simulate
+from tests.long.chaos.rules import Fault, Rule
 
 pytestmark = pytest.mark.integration
 

@@ -8,9 +8,9 @@ from pathlib import Path
 from random import Random
 
 from sandberth.lab.cluster.local import LocalCluster
-from tests.chaos.programs import kubeconfig_through
-from tests.chaos.proxy import Proxy, ProxyThread
 from tests.integration.support.harness import OperatorProgram, operator_program, wait_for
+from tests.long.chaos.programs import kubeconfig_through
+from tests.long.chaos.proxy import Proxy, ProxyThread
 
 STREAMS = Counter(["pods", "sandboxes", "sandboxpools", "nodes", "nodecapacities", "configmaps"])
 # The operator has a separate watch for each of its two NetworkPolicies.

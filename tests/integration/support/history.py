@@ -9,7 +9,7 @@ from sandberth.kube import names
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support.harness import Object, wait_for
 from tests.integration.support.node_group import condition
-from tests.watching import watched
+from tests.support.watching import watched
 
 PROMPTLY_SECONDS = 20  # The timeout allows for a busy machine. An idle machine needs less than two seconds.
 

@@ -7,7 +7,7 @@ from kubernetes.dynamic.exceptions import NotFoundError
 
 from tests.integration.support.containers import ended, waiting
 from tests.integration.support.node_group import PENDING
-from tests.watching import watched
+from tests.support.watching import watched
 
 
 class Kubelets:

@@ -11,9 +11,9 @@ from kubernetes.dynamic.exceptions import NotFoundError
 
 from sandberth.kube import names
 from sandberth.lab.cluster.local import LocalCluster
-from tests.exposition import value_of
 from tests.integration.support.applying import a_template_spec, an_image_spec
 from tests.integration.support.harness import AuditLog, Object, Objects, OperatorProgram, wait_for
+from tests.support.exposition import value_of
 
 # The operator writes a node's accounted resources to the NodeCapacity's `status.view` at most every ten seconds, and
 # less often on a busy machine.

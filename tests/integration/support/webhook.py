@@ -8,9 +8,9 @@ from pathlib import Path
 from threading import Event
 
 from sandberth.lab.cluster.pki import Authority
-from tests.certificates import Pair
-from tests.http_fake import Reply, Request, http_fake
 from tests.integration.support.harness import Object, Objects
+from tests.support.certificates import Pair
+from tests.support.http_fake import Reply, Request, http_fake
 
 _LOOPBACK = "127.0.0.1"
 _KIND = "MutatingWebhookConfiguration"

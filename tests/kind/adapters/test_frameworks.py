@@ -27,10 +27,10 @@ from sandberth.kube import names
 from sandberth.lab.cluster.kind.image import ensure_base
 from sandberth.lab.cluster.places import cache_directory, locked
 from sandberth.lab.cluster.progress import QuietProgress
-from tests.gvisor.node import RUNTIME_CLASS, UNDER_GVISOR
 from tests.integration.support.relay import relayed
 from tests.kind.busybox import BUSYBOX, load_busybox_images
 from tests.kind.driver import ClusterDriver
+from tests.long.gvisor.node import RUNTIME_CLASS, UNDER_GVISOR
 
 ROOT = Path(__file__).parents[3]
 FOLDER = Path(__file__).parent.with_name("frameworks")

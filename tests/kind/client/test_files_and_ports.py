@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from sandberth import FileError, FileNotFound, OutputTooLarge, PortError
-from tests.gvisor.node import UNDER_GVISOR
 from tests.kind.driver import IMAGE
-from tests.trees import NAMES, describe, make_tree
+from tests.long.gvisor.node import UNDER_GVISOR
+from tests.support.trees import NAMES, describe, make_tree
 
 ECHO = """
 import socketserver as s

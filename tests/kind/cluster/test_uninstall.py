@@ -21,11 +21,11 @@ from sandberth.lab.cluster.kind.state import KindState
 from sandberth.lab.cluster.places import KIND_STATE_FILE
 from sandberth.lab.cluster.programs import ensure_programs
 from sandberth.lab.cluster.progress import QuietProgress
-from tests import documents
-from tests.helm import CHART, RELEASE, Helm
 from tests.kind.driver import IMAGE, ClusterDriver, Object, a_sandbox, new_namespace
 from tests.kind.installation import PROGRAMS, REPORTER, active_flags, is_ready, pods_of, report_of, roll_out
 from tests.kind.plainbuild import BUILDKIT, client_with_buildkit, copy_checkout, options_for_this_machine
+from tests.support import documents
+from tests.support.helm import CHART, RELEASE, Helm
 
 pytestmark = pytest.mark.alone
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from sandberth.kube import names
-from tests import documents
 from tests.kind.driver import IMAGE, ClusterDriver, Object, a_sandbox
 from tests.kind.installation import condition, is_ready
+from tests.support import documents
 
 pytestmark = [pytest.mark.alone, pytest.mark.soak]
 

@@ -7,9 +7,9 @@ import pytest
 
 from sandberth import ExecTimeout, SandboxEnded
 from sandberth.kube import names
-from tests.gvisor.node import RUNTIME, UNDER_GVISOR
 from tests.kind.driver import GREETING, IMAGE
 from tests.kind.resources import condition_of
+from tests.long.gvisor.node import RUNTIME, UNDER_GVISOR
 
 SIZE = {"cpu": "100m", "memory": "48Mi"}
 TOKEN = {"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": "token", "key": "value"}}}

@@ -13,7 +13,7 @@ from aiohttp.test_utils import TestServer
 from sandberth import AsyncClient
 from sandberth.kube.api.kubeconfig import ClusterAccess
 from tests.integration.support.relay import Relay
-from tests.scripted_server import status
+from tests.support.scripted_server import status
 from tests.unit.client.test_requests import a_sandbox
 
 SUCCESS = {"status": "Success"}

@@ -7,7 +7,7 @@ import pytest
 from sandberth import AsyncClient, Client, InvalidSandbox, literal
 from sandberth.client.fields import SandboxFields, sandbox_body
 from sandberth.client.milestones import Snapshot
-from tests.scripted_server import scripted_server
+from tests.support.scripted_server import scripted_server
 
 REQUIRED = {"image": "busybox", "cpu": 1, "memory": "64Mi"}
 

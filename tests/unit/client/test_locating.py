@@ -8,7 +8,7 @@ from aiohttp import web
 
 from sandberth import AsyncClient, Forbidden, SandboxNotFound, SandboxNotRunning
 from sandberth.kube.podbuilding.launcher import EXECUTABLE, PROGRAM_FILE
-from tests.scripted_server import document, scripted_server, status
+from tests.support.scripted_server import document, scripted_server, status
 from tests.unit.client.test_requests import a_sandbox
 
 LAUNCHER = [EXECUTABLE, "exec", PROGRAM_FILE]

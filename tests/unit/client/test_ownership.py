@@ -11,7 +11,7 @@ from aiohttp import web
 from sandberth import Forbidden, SandboxEnded, SandboxError, SandboxNotFound, SandboxNotRunning
 from sandberth.client.commands import containers
 from sandberth.client.logs import following
-from tests.scripted_server import status
+from tests.support.scripted_server import status
 from tests.unit.client.commands.test_commands import GREETING, ended
 from tests.unit.client.local_node import LocalNode, local_sandbox
 from tests.unit.client.logs.test_following import ONE, TWO

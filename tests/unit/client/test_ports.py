@@ -9,7 +9,7 @@ from aiohttp import WSMsgType, web
 from sandberth.client.asynchronous import AsyncClient
 from sandberth.client.errors import PortError
 from sandberth.kube.api import websocket
-from tests.scripted_server import document, scripted_server, status
+from tests.support.scripted_server import document, scripted_server, status
 from tests.unit.client.test_requests import a_sandbox
 
 REFUSED = b"\x01dial tcp4 127.0.0.1:80: connect: connection refused"

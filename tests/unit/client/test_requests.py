@@ -11,7 +11,7 @@ from sandberth.client.asynchronous import AsyncClient
 from sandberth.client.errors import AlreadyExists, Forbidden, InvalidSandbox, NotServed, SandboxNotFound
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess
-from tests.scripted_server import ScriptedServer, document, line, scripted_server, status
+from tests.support.scripted_server import ScriptedServer, document, line, scripted_server, status
 
 SMALL: Any = {"image": "busybox", "cpu": 1, "memory": "1Gi"}
 

@@ -10,7 +10,7 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.paths import pod_path
-from tests.scripted_server import ScriptedServer, scripted_server, status
+from tests.support.scripted_server import ScriptedServer, scripted_server, status
 
 POD = {"metadata": {"namespace": "team", "name": "box"}}
 REQUESTS: dict[str, Callable[[Api], Awaitable[Any]]] = {

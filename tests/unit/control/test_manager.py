@@ -17,7 +17,7 @@ from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.store import Key
 from sandberth.kube.resources.nodes import Metadata, NodeObject
-from tests.scripted_server import ScriptedServer, document, scripted_server, status
+from tests.support.scripted_server import ScriptedServer, document, scripted_server, status
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from typing import Any
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.store import Store
-from tests.scripted_server import ScriptedServer, line
+from tests.support.scripted_server import ScriptedServer, line
 
 PATH = "/api/v1/pods"
 DEADLINE_SECONDS = 60.0

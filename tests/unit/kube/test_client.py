@@ -13,7 +13,7 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess, StaticToken, TokenFile
 from sandberth.kube.api.paths import JSON_PATCH, MERGE_PATCH, path_of
-from tests.scripted_server import ScriptedServer, document, scripted_server, status
+from tests.support.scripted_server import ScriptedServer, document, scripted_server, status
 
 POD = "/api/v1/namespaces/team/pods/one"
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from sandberth.kube.api.client import Client
-from tests.scripted_server import ScriptedServer, line, scripted_server, status
+from tests.support.scripted_server import ScriptedServer, line, scripted_server, status
 from tests.unit.kube.informer_harness import (
     FakeObject,
     a_bookmark,

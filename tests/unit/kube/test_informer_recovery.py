@@ -10,7 +10,7 @@ import pytest
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.store import Store
-from tests.scripted_server import ScriptedServer, document, line, scripted_server, status
+from tests.support.scripted_server import ScriptedServer, document, line, scripted_server, status
 from tests.unit.kube.informer_harness import (
     DEADLINE_SECONDS,
     PATH,

@@ -11,7 +11,7 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.restores import WentBack
 from sandberth.kube.api.store import Store
-from tests.scripted_server import ScriptedServer, document, line, scripted_server, status, stream
+from tests.support.scripted_server import ScriptedServer, document, line, scripted_server, status, stream
 from tests.unit.kube.informer_harness import (
     DEADLINE_SECONDS,
     PATH,

@@ -23,8 +23,8 @@ from sandberth.kube.api.kubeconfig import (
     cluster_access,
     in_cluster,
 )
-from tests.certificates import self_signed
-from tests.scripted_server import scripted_server, status
+from tests.support.certificates import self_signed
+from tests.support.scripted_server import scripted_server, status
 
 
 def a_kubeconfig(

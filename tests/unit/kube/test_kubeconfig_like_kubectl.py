@@ -30,7 +30,7 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.lab.cluster.programs import ensure_programs
 from sandberth.lab.cluster.progress import PlainProgress
 from sandberth.reporter.connection import Connection
-from tests.certificates import self_signed, signed_by_a_ca
+from tests.support.certificates import self_signed, signed_by_a_ca
 
 V1 = "client.authentication.k8s.io/v1"
 TRUSTED = "server: $https, certificate-authority: ca.crt"

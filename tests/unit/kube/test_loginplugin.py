@@ -17,7 +17,7 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import ClusterAccess, KubeconfigError, cluster_access
 from sandberth.kube.api.kubeconfigfiles import NamedEntry
 from sandberth.kube.api.loginplugin import Issued, LoginCommand, LoginError, LoginToken
-from tests.scripted_server import scripted_server, status
+from tests.support.scripted_server import scripted_server, status
 
 V1 = "client.authentication.k8s.io/v1"
 COUNTING = ("echo x >> calls", "n=$(grep -c x calls)")

@@ -10,7 +10,7 @@ from sandberth.kube import names
 from sandberth.kube.podbuilding.building import build_pod
 from sandberth.kube.podbuilding.pinning import pin
 from sandberth.kube.resources.constraints import constraints_of
-from tests.builders import a_node
+from tests.support.builders import a_node
 from tests.unit.sandbox_specs import a_sandbox, a_template
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"

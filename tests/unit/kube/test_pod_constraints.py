@@ -14,7 +14,7 @@ from sandberth.kube.resources.constraints import (
     volume_terms,
 )
 from sandberth.kube.resources.podrequests import PodSpecError
-from tests.builders import a_node
+from tests.support.builders import a_node
 
 
 def _required(*terms: dict[str, Any]) -> dict[str, Any]:

@@ -12,8 +12,8 @@ from sandberth.kube.api.errors import Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess
 from sandberth.kube.api.tls import client_context
 from sandberth.reporter import kubelet
-from tests.certificates import signed_by_a_ca
-from tests.scripted_server import scripted_server
+from tests.support.certificates import signed_by_a_ca
+from tests.support.scripted_server import scripted_server
 
 
 async def handshake(pair, context, name="node"):

@@ -9,7 +9,7 @@ from aiohttp import ClientWebSocketResponse, WSMsgType, web
 
 from sandberth.kube.api import websocket
 from sandberth.kube.api.client import Client
-from tests.scripted_server import scripted_server
+from tests.support.scripted_server import scripted_server
 
 PING_SECONDS = 0.02
 # The client closes a websocket after 12 unanswered pings, and LONG_SECONDS leaves time for many more.

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.exposition import metrics_in
+from tests.support.exposition import metrics_in
 
 ROOT = Path(__file__).parents[3]
 COMPONENT = ROOT / "manifests/components/monitoring"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, explained_numbers
+from tests.support.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, explained_numbers
 
 ROOT = Path(__file__).parents[3]
 PAGES = (*PAGES_FROM_A_CHECKOUT, *PAGES_ON_A_CLUSTER)

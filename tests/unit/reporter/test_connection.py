@@ -16,8 +16,8 @@ from sandberth.kube.api.kubeconfig import ClusterAccess, StaticToken, TokenFile
 from sandberth.kube.api.paths import MERGE_PATCH
 from sandberth.reporter import connection as module
 from sandberth.reporter.connection import Connection
-from tests.certificates import Pair, self_signed
-from tests.http_fake import HttpFake, Reply, Request, http_fake
+from tests.support.certificates import Pair, self_signed
+from tests.support.http_fake import HttpFake, Reply, Request, http_fake
 
 SHORT = 0.5  # Tests that expect a request to time out use SHORT as the timeout.
 LONG = 60.0

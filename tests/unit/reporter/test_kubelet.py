@@ -12,9 +12,9 @@ from sandberth.reporter.connection import Connection
 from sandberth.reporter.kubelet import Kubelet, KubeletError, kubelet_access, read_pods, read_running, read_usage
 from sandberth.reporter.settings import KubeletSettings
 from sandberth.reporter.snapshot import take_snapshot
-from tests.certificates import Pair, self_signed
-from tests.http_fake import HttpFake, Reply, http_fake
-from tests.kubelet_documents import Document, a_pod_document, a_pod_list, a_summary
+from tests.support.certificates import Pair, self_signed
+from tests.support.http_fake import HttpFake, Reply, http_fake
+from tests.support.kubelet_documents import Document, a_pod_document, a_pod_list, a_summary
 
 MIB = 2**20
 

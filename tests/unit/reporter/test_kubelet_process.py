@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.bench.reporter_cost import CAPACITY, api_of, arguments, kubelet_of, pod_environment
-from tests.certificates import Pair, self_signed
-from tests.http_fake import HttpFake, Reply, http_fake
+from tests.long.bench.reporter_cost import CAPACITY, api_of, arguments, kubelet_of, pod_environment
+from tests.support.certificates import Pair, self_signed
+from tests.support.http_fake import HttpFake, Reply, http_fake
 
 STATUS = f"{CAPACITY}/status"
 Start = Callable[..., "subprocess.Popen[bytes]"]

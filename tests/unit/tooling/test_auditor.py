@@ -17,13 +17,13 @@ from sandberth.kube.names import (
     WARM_LABEL,
 )
 from sandberth.lab.cluster.nodes import NodeSize
-from tests.chaos import audit
-from tests.chaos.audit import Inventory
-from tests.chaos.churn import Sample, growth, judge, slope_per_hour
-from tests.chaos.deletions import Deletion
-from tests.chaos.history import History
 from tests.integration.support.sandboxes import view_differences
-from tests.occupancy import Occupancy
+from tests.long.chaos import audit
+from tests.long.chaos.audit import Inventory
+from tests.long.chaos.churn import Sample, growth, judge, slope_per_hour
+from tests.long.chaos.deletions import Deletion
+from tests.long.chaos.history import History
+from tests.support.occupancy import Occupancy
 
 Object = dict[str, Any]
 

@@ -18,7 +18,7 @@ import pytest
 from sandberth.client import FileError
 from sandberth.client.files import archives, paths
 from tests.released.outputs import a_kubeconfig
-from tests.scripted_server import scripted_server, status
+from tests.support.scripted_server import scripted_server, status
 
 # The script WITHOUT_LINUX imitates macOS and Windows by removing the Python modules and functions that they lack.
 # Some standard library modules need the removed parts on import, so the script imports those modules first.

@@ -18,7 +18,7 @@ from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.report import Freshness
 from sandberth.flags import Flags, read
 from sandberth.kube.manifest import manifest_of, sandbox_of, sized
-from tests.builders import a_pod, a_size
+from tests.support.builders import a_pod, a_size
 
 NOW_S = 5_000.0
 WALL_S = datetime(2026, 11, 30, tzinfo=UTC).timestamp()

@@ -7,7 +7,7 @@ import pytest
 from sandberth.cli.inspection.analysis.podexplanation import PodExplanation, explain_pod
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
-from tests.scripted_server import scripted_server, status
+from tests.support.scripted_server import scripted_server, status
 
 Response = tuple[int, Any]
 

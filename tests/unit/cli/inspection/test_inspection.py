@@ -18,7 +18,8 @@ from sandberth.core.resources import Requests, Resources
 from sandberth.kube.manifest import InvalidManifest, manifest_of, sandbox_of, sized
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition
-from tests.builders import (
+from tests.long.prove.sums import verify_sums
+from tests.support.builders import (
     GIB,
     NOW_S,
     a_fleet,
@@ -31,8 +32,7 @@ from tests.builders import (
     settings_of,
     some_requirements,
 )
-from tests.placing import choose, evaluate_all
-from tests.prove.sums import verify_sums
+from tests.support.placing import choose, evaluate_all
 
 PARAMETERS = Parameters(overcommit_percent=100)
 ACCOUNTING = Parameters(mode=AccountingMode.OPTIMISTIC)

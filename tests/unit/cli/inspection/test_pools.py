@@ -23,7 +23,7 @@ from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.matching import shape_of
 from sandberth.kube.podbuilding.warmpod import build_warm_pod
 from sandberth.kube.resources.sandboxpool import SandboxPool
-from tests.builders import a_node, a_report, a_size
+from tests.support.builders import a_node, a_report, a_size
 
 Object = dict[str, Any]
 SPEC = {"image": "python", "resources": {"cpu": "1", "memory": "1Gi"}}

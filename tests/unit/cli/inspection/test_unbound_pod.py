@@ -4,7 +4,7 @@ import pytest
 
 from sandberth.cli.inspection.analysis.unboundpod import explain_unbound
 from sandberth.kube.api.client import Client
-from tests.scripted_server import scripted_server, status
+from tests.support.scripted_server import scripted_server, status
 
 MARKED = [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]
 

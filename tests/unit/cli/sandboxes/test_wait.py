@@ -9,7 +9,7 @@ from sandberth.cli.common.question import NoAnswer
 from sandberth.cli.sandboxes.goals import Goal
 from sandberth.cli.sandboxes.wait import _wait
 from sandberth.kube.api.client import Client
-from tests.scripted_server import document, line, scripted_server
+from tests.support.scripted_server import document, line, scripted_server
 
 BOX = {
     "metadata": {"name": "box", "namespace": "team", "uid": "1", "resourceVersion": "7"},

@@ -13,7 +13,7 @@ from sandberth.client.errors import (
     SandboxNotRunning,
 )
 from sandberth.kube.api.errors import Unreachable
-from tests.scripted_server import ScriptedServer, scripted_server, status
+from tests.support.scripted_server import ScriptedServer, scripted_server, status
 from tests.unit.client.test_locating import a_pod
 from tests.unit.client.test_requests import a_sandbox
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from sandberth import FileError
 from sandberth.client.files.archives import pack, unpack
-from tests.trees import describe, make_tree
+from tests.support.trees import describe, make_tree
 
 FILE = tarfile.REGTYPE
 FOLDER = tarfile.DIRTYPE

@@ -11,7 +11,7 @@ from sandberth.client.errors import Forbidden, SandboxNotFound, SandboxNotRunnin
 from sandberth.client.locating import Locator
 from sandberth.client.logs import following
 from sandberth.kube.api.errors import Unreachable
-from tests.scripted_server import document, scripted_server, status, stream
+from tests.support.scripted_server import document, scripted_server, status, stream
 from tests.unit.client.logs.test_position import START, stamp
 from tests.unit.client.test_requests import a_sandbox
 

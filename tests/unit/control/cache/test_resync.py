@@ -15,7 +15,7 @@ from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.restores import WentBack
-from tests.scripted_server import ScriptedServer, scripted_server, status
+from tests.support.scripted_server import ScriptedServer, scripted_server, status
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
-from tests.scripted_server import document, scripted_server, status
+from tests.support.scripted_server import document, scripted_server, status
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from sandberth.core.placement.fleet import Fleet
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
 from sandberth.kube.resources.sandbox import Candidate, Decision
-from tests.builders import (
+from tests.support.builders import (
     GIB,
     NOW_S,
     a_fleet,

@@ -10,7 +10,7 @@ import pytest
 
 from sandberth.control.leaderelection.leadership import Leadership, NotLeading
 from sandberth.kube.api.client import Client
-from tests.scripted_server import scripted_server, stream
+from tests.support.scripted_server import scripted_server, stream
 
 WATCHED = """
 import sys, threading, time

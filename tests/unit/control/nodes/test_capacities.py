@@ -5,7 +5,7 @@ import pytest
 from sandberth.control.nodes.capacities import Capacities, is_cpu_saturated
 from sandberth.kube import names
 from sandberth.kube.api.paths import node_path
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable
+from tests.support.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable
 from tests.unit.fake_api import Harness, Object
 
 

@@ -7,7 +7,7 @@ from sandberth.control.nodes.statuswriter import TICK_SECONDS, NodeStatusWriter
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.kube.api.errors import ApiError
-from tests.builders import a_node
+from tests.support.builders import a_node
 
 
 class Cluster:

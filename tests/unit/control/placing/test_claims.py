@@ -13,7 +13,7 @@ from sandberth.kube.api.paths import pod_path
 from sandberth.kube.names import PlacedReason, RunAs
 from sandberth.kube.podbuilding.warmpod import build_warm_pod, slot_name
 from sandberth.kube.resources.sandboxpool import SandboxPool
-from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size, hold
+from tests.support.builders import NOW_S, a_fleet, a_node, a_report, a_size, hold
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
 SPEC = {"image": "busybox", "command": ["sleep", "60"], "resources": {"cpu": "1", "memory": "1Gi"}}

@@ -32,7 +32,7 @@ from sandberth.core.placement.parameters import Parameters
 from sandberth.kube.names import MissReason, Network, PlacedReason
 from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.kube.resources.sandbox import Sandbox
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold
+from tests.support.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold
 
 OS = "kubernetes.io/os"
 HIT = Hit(cached_pool=None, pod=None, choice=None, node=None, digest="", network=Network.OPEN)

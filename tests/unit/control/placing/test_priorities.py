@@ -5,7 +5,7 @@ import json
 import pytest
 
 from sandberth.kube.api.errors import ApiError
-from tests.builders import a_fleet, a_node
+from tests.support.builders import a_fleet, a_node
 from tests.unit.fake_api import Harness
 
 FORBIDDEN = ApiError(403, "Forbidden", "no permission")

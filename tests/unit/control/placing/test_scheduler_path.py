@@ -9,8 +9,8 @@ from sandberth.core.nodes.constraints import Rejection
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import claim_path, volume_path
 from sandberth.kube.names import NODE_NAME_ANNOTATION, PlacedReason
-from tests.builders import a_fleet, a_node
-from tests.prove.sums import verify_sums
+from tests.long.prove.sums import verify_sums
+from tests.support.builders import a_fleet, a_node
 from tests.unit.fake_api import LOST_RESPONSE, Harness, Object
 
 CLAIM = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}

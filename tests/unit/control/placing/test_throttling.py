@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from sandberth.kube.api.errors import ApiError
-from tests.builders import a_node
+from tests.support.builders import a_node
 from tests.unit.control.placing.test_unbound_pods import asking_beside_a_new_node, held, placed
 from tests.unit.control.pool_harness import PoolHarness
 from tests.unit.fake_api import LOST_RESPONSE, Harness

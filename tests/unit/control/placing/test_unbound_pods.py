@@ -8,7 +8,7 @@ from sandberth.control.cache import unboundpods
 from sandberth.flags import Flags
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import NODE_FULL_LABEL
-from tests.builders import GIB, a_fleet, a_node, a_report, a_size, settings_of
+from tests.support.builders import GIB, a_fleet, a_node, a_report, a_size, settings_of
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
 BUSY = ApiError(503, "ServiceUnavailable", "later")

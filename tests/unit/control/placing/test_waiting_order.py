@@ -9,7 +9,7 @@ import pytest
 
 from sandberth.core.nodes.facts import NodeSettings
 from sandberth.kube.api.errors import ApiError
-from tests.builders import GIB, a_fleet, a_node, an_allocatable
+from tests.support.builders import GIB, a_fleet, a_node, an_allocatable
 from tests.unit.control.placing.test_priorities import PriorityClasses
 from tests.unit.fake_api import FakeApi, Harness
 

@@ -15,10 +15,21 @@ from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.preemption import Demand, Plan
 from sandberth.kube import names
 from sandberth.kube.resources.poddecoding import convert_pod
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, hold, some_requirements
-from tests.exposition import value_of
-from tests.placing import choose, choose_among
-from tests.prove.sums import verify_sums
+from tests.long.prove.sums import verify_sums
+from tests.support.builders import (
+    GIB,
+    NOW_S,
+    a_fleet,
+    a_node,
+    a_pod,
+    a_report,
+    a_size,
+    an_allocatable,
+    hold,
+    some_requirements,
+)
+from tests.support.exposition import value_of
+from tests.support.placing import choose, choose_among
 
 EXACT = Parameters(mode=AccountingMode.RECONCILED)
 

@@ -11,7 +11,7 @@ from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
 from sandberth.kube.podbuilding import launcher
-from tests.builders import a_fleet, a_node
+from tests.support.builders import a_fleet, a_node
 from tests.unit.control.pool_harness import POOL_PATH, POOL_UID, TEMPLATE, PoolHarness, with_pod_spec
 from tests.unit.fake_api import LOST_RESPONSE
 from tests.unit.pods import a_pod

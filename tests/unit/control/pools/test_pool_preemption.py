@@ -9,7 +9,7 @@ from sandberth.control.pools.preemption import Preemption
 from sandberth.core.placement.preemption import Demand
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
-from tests.builders import GIB, some_requirements
+from tests.support.builders import GIB, some_requirements
 from tests.unit.control.pool_harness import POOL_UID, PoolHarness, with_pod_spec
 
 NODE_UID = "uid-of-node-a"

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from sandberth.flags import Flags
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, settings_of
+from tests.support.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, settings_of
 from tests.unit.control.pool_harness import TEMPLATE, PoolHarness
 
 ON = Flags(best_of_k_target_load=75, sandbox_placement_id_reconciliation=True)

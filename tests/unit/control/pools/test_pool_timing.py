@@ -12,7 +12,7 @@ from sandberth.kube.api.paths import pod_path
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.warmpod import build_warm_pod
 from sandberth.kube.resources.sandboxpool import SandboxPool
-from tests.builders import a_node
+from tests.support.builders import a_node
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 from tests.unit.pods import a_pod
 

@@ -6,7 +6,7 @@ from sandberth.control.sandboxes.endings import Cause, cause_of, outcome_of
 from sandberth.control.sandboxes.messages import terminal_ending
 from sandberth.core.resources import Requests
 from sandberth.kube.names import Phase
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size
+from tests.support.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size
 from tests.unit.pods import a_failed_pod
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 

@@ -6,7 +6,7 @@ from sandberth.control.api import PodEvents
 from sandberth.control.nodes.stuckpods import StuckPods
 from sandberth.core.nodes.facts import NodeSettings
 from sandberth.kube.api.errors import ApiError
-from tests.builders import GIB, a_fleet, a_node, an_allocatable
+from tests.support.builders import GIB, a_fleet, a_node, an_allocatable
 from tests.unit.control.pool_harness import PoolHarness
 from tests.unit.fake_api import Harness
 

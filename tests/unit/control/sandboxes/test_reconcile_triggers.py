@@ -3,7 +3,7 @@
 import pytest
 
 from sandberth.control.cache.eventhandlers import NodeChange
-from tests.builders import a_fleet, a_node
+from tests.support.builders import a_fleet, a_node
 from tests.unit.fake_api import Harness
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import PlacedReason
-from tests.builders import a_fleet, a_node
+from tests.support.builders import a_fleet, a_node
 from tests.unit.control.sandboxes.conditions import placed_reason
 from tests.unit.fake_api import Harness
 

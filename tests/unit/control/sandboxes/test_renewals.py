@@ -3,7 +3,7 @@
 import pytest
 
 from sandberth.kube.api.errors import ApiError
-from tests.builders import a_fleet, a_node
+from tests.support.builders import a_fleet, a_node
 from tests.unit.fake_api import Harness
 
 TOO_LARGE = {"cpu": "1", "memory": "500Ti"}

@@ -7,7 +7,7 @@ import pytest
 from sandberth.control.sandboxes.endings import MAX_FAILED_STARTS
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.resources.pods import REJECTION_PREFIX
-from tests.builders import a_fleet, a_node
+from tests.support.builders import a_fleet, a_node
 from tests.unit.fake_api import Harness
 
 LATER = "2099-01-01T00:00:00Z"

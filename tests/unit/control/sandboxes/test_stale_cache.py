@@ -5,7 +5,7 @@ import pytest
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.kube import names
 from sandberth.kube.api.paths import node_path
-from tests.builders import a_fleet, a_node
+from tests.support.builders import a_fleet, a_node
 from tests.unit.fake_api import Harness
 
 

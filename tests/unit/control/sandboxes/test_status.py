@@ -17,8 +17,8 @@ from sandberth.core.placement.sampling import Sampler
 from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Decision, SandboxStatus
-from tests.builders import NOW_S, a_fleet, a_node, some_requirements
-from tests.placing import choose
+from tests.support.builders import NOW_S, a_fleet, a_node, some_requirements
+from tests.support.placing import choose
 from tests.unit.pods import a_failed_pod, a_pod, a_running_pod
 
 NOW = datetime(2026, 1, 2, 3, 4, 10, tzinfo=UTC)

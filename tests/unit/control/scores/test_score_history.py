@@ -7,8 +7,8 @@ from sandberth.control.scores import history as history_module
 from sandberth.control.scores.history import DecisionHistory, Scored
 from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.core.placement.parameters import Parameters
-from tests.builders import NOW_S, a_fleet, a_node, some_requirements
-from tests.placing import choose
+from tests.support.builders import NOW_S, a_fleet, a_node, some_requirements
+from tests.support.placing import choose
 
 
 def a_decision(name="pod", node="node-a"):

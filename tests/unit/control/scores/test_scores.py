@@ -19,8 +19,8 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.nodes.facts import Taint
 from sandberth.flags import Flags
 from sandberth.kube import names
-from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size
-from tests.prove.sums import verify_sums
+from tests.long.prove.sums import verify_sums
+from tests.support.builders import NOW_S, a_fleet, a_node, a_report, a_size
 
 
 def a_pod(uid="pod", version=10, annotations=None, status=None, **spec):

@@ -12,7 +12,7 @@ from sandberth.control.telemetry.events import BURST, MIN_RESEND_SECONDS, REFILL
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.placement.fleet import Node
 from sandberth.kube.api.errors import ApiError
-from tests.builders import a_fleet, a_node, a_report, a_size
+from tests.support.builders import a_fleet, a_node, a_report, a_size
 from tests.unit.fake_api import Harness
 
 

@@ -17,9 +17,9 @@ from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.paths import resource_of
-from tests.builders import a_node, a_pod, a_report, a_size
-from tests.exposition import labels_by_metric, value_of
-from tests.scripted_server import ScriptedServer, scripted_server, status
+from tests.support.builders import a_node, a_pod, a_report, a_size
+from tests.support.exposition import labels_by_metric, value_of
+from tests.support.scripted_server import ScriptedServer, scripted_server, status
 
 PAGE = Path(__file__).parents[4] / "docs/reference/metrics.md"
 

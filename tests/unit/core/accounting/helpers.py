@@ -3,8 +3,8 @@
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.resources import Resources
-from tests.builders import NOW_S, a_report, a_size, some_requests
-from tests.prove.sums import verify_sums
+from tests.long.prove.sums import verify_sums
+from tests.support.builders import NOW_S, a_report, a_size, some_requests
 
 NODE = "uid-of-node-a"
 OTHER = "uid-of-node-b"

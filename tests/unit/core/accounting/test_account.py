@@ -9,7 +9,7 @@ from sandberth.core.accounting.profiles import CPU
 from sandberth.core.accounting.usage import expected_usage, measured_cpu
 from sandberth.core.nodes.report import Freshness
 from sandberth.core.resources import ZERO, Requests, Resources
-from tests.builders import GIB, NOW_S, a_pod, a_report, a_size, some_requests
+from tests.support.builders import GIB, NOW_S, a_pod, a_report, a_size, some_requests
 
 NODE = "uid-of-node-a"
 

@@ -4,7 +4,7 @@ import pytest
 
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.resources import ZERO
-from tests.builders import GIB, NOW_S, a_pod, a_report, a_size
+from tests.support.builders import GIB, NOW_S, a_pod, a_report, a_size
 from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, reserve
 
 

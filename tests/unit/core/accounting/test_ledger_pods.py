@@ -7,8 +7,8 @@ import pytest
 
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.resources import ZERO
-from tests.builders import GIB, a_pod, a_size
-from tests.prove.sums import verify_sums
+from tests.long.prove.sums import verify_sums
+from tests.support.builders import GIB, a_pod, a_size
 from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
 
 

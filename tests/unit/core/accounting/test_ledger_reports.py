@@ -9,7 +9,7 @@ from sandberth.core.accounting import ledger as ledger_module
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.resources import ZERO, Resources
-from tests.builders import GIB, NOW_S, a_pod, a_report, a_size
+from tests.support.builders import GIB, NOW_S, a_pod, a_report, a_size
 from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
 
 # --- Node reports ---

@@ -5,7 +5,7 @@ import pytest
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.errors import LedgerError
 from sandberth.core.resources import ZERO
-from tests.builders import a_pod, a_size
+from tests.support.builders import a_pod, a_size
 from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, report, reserve
 
 

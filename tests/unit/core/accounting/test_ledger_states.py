@@ -4,7 +4,7 @@ import pytest
 
 from sandberth.core.accounting.account import AllocationState
 from sandberth.core.resources import ZERO
-from tests.builders import a_pod
+from tests.support.builders import a_pod
 from tests.unit.core.accounting.helpers import SIZE, X, held, reserve
 
 EVENTS = {

@@ -14,8 +14,18 @@ from sandberth.core.accounting.usage import expected_usage
 from sandberth.core.placement.eligibility import rejection
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, some_requirements
-from tests.prove.sums import verify_sums
+from tests.long.prove.sums import verify_sums
+from tests.support.builders import (
+    GIB,
+    NOW_S,
+    a_fleet,
+    a_node,
+    a_pod,
+    a_report,
+    a_size,
+    an_allocatable,
+    some_requirements,
+)
 
 MIB = 2**20
 ON = Parameters(mode=AccountingMode.OPTIMISTIC)

@@ -13,7 +13,7 @@ from sandberth.core.accounting.usage import expected_usage, measured_cpu
 from sandberth.core.nodes.report import Report
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests
-from tests.builders import (
+from tests.support.builders import (
     NOW_S,
     a_fleet,
     a_node,
@@ -24,7 +24,7 @@ from tests.builders import (
     some_requests,
     some_requirements,
 )
-from tests.placing import choose
+from tests.support.placing import choose
 
 NODE = "uid-of-node-a"
 

@@ -6,7 +6,7 @@ import pytest
 
 from sandberth.core.nodes.constraints import Constraints, Rejection, Requirement, Term, Toleration
 from sandberth.core.nodes.facts import Taint
-from tests.builders import a_node
+from tests.support.builders import a_node
 
 GPU = Taint("vendor/gpu", "yes", "NoSchedule")
 

@@ -10,8 +10,8 @@ from sandberth.core.nodes.health import Start
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import ZERO, Requests
-from tests.builders import NOW_S, a_fleet, a_node
-from tests.placing import place
+from tests.support.builders import NOW_S, a_fleet, a_node
+from tests.support.placing import place
 
 
 class Cluster:

@@ -4,7 +4,7 @@ import pytest
 
 from sandberth.core.accounting.account import Account
 from sandberth.core.nodes.report import Freshness
-from tests.builders import NOW_S, a_report
+from tests.support.builders import NOW_S, a_report
 
 
 def freshness_after(age_seconds: float, interval_seconds: float) -> Freshness:

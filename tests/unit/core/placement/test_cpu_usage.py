@@ -11,9 +11,19 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.eligibility import admits_claim, can_ever_fit
 from sandberth.core.placement.parameters import Parameters
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, some_requirements
-from tests.placing import choose, place
-from tests.prove.sums import verify_sums
+from tests.long.prove.sums import verify_sums
+from tests.support.builders import (
+    GIB,
+    NOW_S,
+    a_fleet,
+    a_node,
+    a_pod,
+    a_report,
+    a_size,
+    an_allocatable,
+    some_requirements,
+)
+from tests.support.placing import choose, place
 
 INSTALLED = Parameters(mode=AccountingMode.OPTIMISTIC, projected_usage=True, memory_score=True)
 CEILING = replace(INSTALLED, cpu_ceiling_percent=100)

@@ -10,8 +10,8 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.images import EXPECTED_PULL_SECONDS, Images, ImageUse, Presence
 from sandberth.core.placement.parameters import Parameters
 from sandberth.kube.resources.nodes import convert_node, node_facts
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_size, an_allocatable, hold, some_requirements
-from tests.placing import place
+from tests.support.builders import GIB, NOW_S, a_fleet, a_node, a_size, an_allocatable, hold, some_requirements
+from tests.support.placing import place
 
 GB = 10**9
 PACKING = Parameters(mode=AccountingMode.RECONCILED, target_load_percent=75, image_locality=True)

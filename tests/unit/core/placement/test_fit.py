@@ -7,7 +7,17 @@ from sandberth.core.nodes.facts import Allocatable
 from sandberth.core.placement.fit import Requirements, divided_cpu, shortage
 from sandberth.core.placement.fleet import Node
 from sandberth.core.resources import Requests, Resources
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold, some_requirements
+from tests.support.builders import (
+    GIB,
+    NOW_S,
+    a_fleet,
+    a_node,
+    a_report,
+    a_size,
+    an_allocatable,
+    hold,
+    some_requirements,
+)
 
 ROOMY = an_allocatable(cpu_millicores=10**9, memory_bytes=10**15, ephemeral_storage_bytes=10**15, pods=10**6)
 

@@ -11,7 +11,7 @@ from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.facts import NodeFacts
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.sampling import NodeSet
-from tests.builders import NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, hold, settings_of
+from tests.support.builders import NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, hold, settings_of
 
 NODE = "uid-of-node-a"
 

@@ -12,7 +12,7 @@ from sandberth.core.placement.keeping import KeptRoom, Waiter
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.request import Request
 from sandberth.core.resources import Requests
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_size, an_allocatable, hold, some_requirements
+from tests.support.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_size, an_allocatable, hold, some_requirements
 
 PARAMETERS = Parameters(mode=AccountingMode.RECONCILED)
 

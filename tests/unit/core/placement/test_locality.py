@@ -10,8 +10,18 @@ from sandberth.core.evenness import coefficient_of_variation
 from sandberth.core.nodes.facts import Taint
 from sandberth.core.nodes.images import ImageUse, Presence
 from sandberth.core.placement.parameters import Parameters
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold, some_requirements
-from tests.placing import choose, choose_among, place
+from tests.support.builders import (
+    GIB,
+    NOW_S,
+    a_fleet,
+    a_node,
+    a_report,
+    a_size,
+    an_allocatable,
+    hold,
+    some_requirements,
+)
+from tests.support.placing import choose, choose_among, place
 
 GB = 10**9
 ON = Parameters(mode=AccountingMode.RECONCILED, image_locality=True)

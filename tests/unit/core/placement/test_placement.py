@@ -16,7 +16,8 @@ from sandberth.core.placement.load import cpu_score
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import Sampler
 from sandberth.core.resources import Requests
-from tests.builders import (
+from tests.long.prove.checks import ledger_state
+from tests.support.builders import (
     GIB,
     NOW_S,
     a_fleet,
@@ -29,8 +30,7 @@ from tests.builders import (
     settings_of,
     some_requirements,
 )
-from tests.placing import choose, place
-from tests.prove.checks import ledger_state
+from tests.support.placing import choose, place
 
 ALL = Parameters(sample_size=None, mode=AccountingMode.RECONCILED)
 METRICS = Parameters(mode=AccountingMode.METRICS)

@@ -15,8 +15,18 @@ from sandberth.core.placement.preemption import Demand, Plan
 from sandberth.core.placement.sampling import Sampler
 from sandberth.core.requests import Container, PodShape, effective_requests
 from sandberth.core.resources import Requests
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, some_requirements
-from tests.placing import choose, choose_among, place
+from tests.support.builders import (
+    GIB,
+    NOW_S,
+    a_fleet,
+    a_node,
+    a_pod,
+    a_report,
+    a_size,
+    an_allocatable,
+    some_requirements,
+)
+from tests.support.placing import choose, choose_among, place
 
 ON = Parameters(mode=AccountingMode.OPTIMISTIC, projected_usage=True)
 ONE_SIZE = some_requirements(100, GIB)

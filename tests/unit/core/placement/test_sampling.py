@@ -8,7 +8,7 @@ import pytest
 
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.sampling import MAX_CARDS_PER_NODE, NodeSet, Sampler
-from tests.builders import a_fleet, a_node, an_allocatable
+from tests.support.builders import a_fleet, a_node, an_allocatable
 
 
 def a_fleet_of(*cpu_millicores: int) -> Fleet:

@@ -12,8 +12,8 @@ from sandberth.core.nodes.constraints import Constraints, Rejection, Toleration
 from sandberth.core.nodes.facts import Taint
 from sandberth.core.placement.candidates import MAX_NODES_SEARCHED
 from sandberth.core.resources import Requests
-from tests.builders import GIB, NOW_S, a_fleet, a_node, an_allocatable, some_requirements
-from tests.placing import choose, choose_among
+from tests.support.builders import GIB, NOW_S, a_fleet, a_node, an_allocatable, some_requirements
+from tests.support.placing import choose, choose_among
 from tests.unit.core.placement.test_pressure import BURSTING, ON, ONE_SIZE, fill, fleet_of, report, run, why_not
 
 SCORED = replace(ON, memory_score=True)

@@ -14,7 +14,7 @@ from sandberth.core.nodes.images import ImageUse, Presence
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.spare import needed_nodes
 from sandberth.core.resources import Requests
-from tests.builders import (
+from tests.support.builders import (
     GIB,
     NOW_S,
     a_fleet,
@@ -27,7 +27,7 @@ from tests.builders import (
     settings_of,
     some_requirements,
 )
-from tests.placing import choose, choose_among, evaluate_all, place
+from tests.support.placing import choose, choose_among, evaluate_all, place
 
 ON = Parameters(mode=AccountingMode.RECONCILED, overcommit_percent=100, target_load_percent=75)
 ONE = some_requirements()

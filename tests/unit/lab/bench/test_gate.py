@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.bench.gate import verdicts
+from tests.long.bench.gate import verdicts
 
 POD = {
     "asked": 300,

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from sandberth.lab.bench.summary import Reading, Readings, failures, summarize
-from tests.bench.warm_starts import Start, first_output_at, summary
+from tests.long.bench.warm_starts import Start, first_output_at, summary
 from tests.unit.bench_builders import a_record, a_run
 
 

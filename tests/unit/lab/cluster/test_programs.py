@@ -10,7 +10,7 @@ from sandberth.lab.cluster import building, packages, programs
 from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.packages import Package
 from sandberth.lab.cluster.progress import QuietProgress
-from tests.http_fake import Reply, http_fake
+from tests.support.http_fake import Reply, http_fake
 
 FILE = "etcd-3.4.16-0.tar.bz2"
 

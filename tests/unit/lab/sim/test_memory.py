@@ -8,7 +8,7 @@ from sandberth.lab.sim.memory import MemorySettings, replay_all
 from sandberth.lab.sim.options import memory_sizes
 from sandberth.lab.sim.scenarios import SCENARIOS
 from sandberth.lab.sim.traces import Trace, read_traces
-from tests.bench.scorecard_memory import USUAL, WORKLOADS, measure, verdicts
+from tests.long.bench.scorecard_memory import USUAL, WORKLOADS, measure, verdicts
 
 # The traces of the AgentCgroup study are under the GPL, so they are kept beside the repository.
 RECORDED = Path(__file__).parents[5] / "shared" / "memory" / "traces.json"

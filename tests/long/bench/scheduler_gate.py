@@ -1,0 +1,34 @@
+"""Checks the goals of `schedulerName: sandberth` in the bench.json files of `--compare scored-pod,pod`."""
+
+import json
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import median
+
+from tests.long.bench.gate import Medians, Verdict
+
+
+def verdicts(runs: Sequence[Medians]) -> tuple[Verdict, ...]:
+    """Return the median ratio of the pairs for each goal. The two runs of a pair follow each other."""
+    plain = {run["repeat"]: run for run in runs if run["target"] == "pod"}
+    scored = [run for run in runs if run["target"] == "scored-pod"]
+
+    def ratio(group: str, figure: str) -> float:
+        return float(median(run[group][figure] / plain[run["repeat"]][group][figure] for run in scored))
+
+    return (
+        Verdict("CV of real load, relative to kube-scheduler alone", ratio("nodes", "cv_real"), 0.15),
+        Verdict("Pods placed per second, relative to it", ratio("rates", "placed"), 0.8, at_least=True),
+    )
+
+
+def main() -> None:
+    found = [(path, each) for path in sys.argv[1:] for each in verdicts(json.loads(Path(path).read_text())["runs"])]
+    for path, verdict in found:
+        print(f"{verdict}  {path}")
+    sys.exit(0 if all(verdict.holds for _, verdict in found) else 1)
+
+
+if __name__ == "__main__":
+    main()
