@@ -26,12 +26,12 @@ import sandberth
 from sandberth.cli.completion import VARIABLE
 from sandberth.cli.root import app
 from sandberth.control.cache import flags as flag_source
+from sandberth.control.extender.process import Extender
 from sandberth.control.gauges import Gauges
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.nodes.events import ZOMBIES
 from sandberth.control.nodes.metrics import NODE_METRICS
-from sandberth.control.scores.process import Extender
 from sandberth.control.settings import ScoreSettings, Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.nodes.constraints import Rejection

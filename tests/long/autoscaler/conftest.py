@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 import pytest
 import yaml
 
+from sandberth.kube.assets import assets_directory
 from sandberth.lab.cluster import services
-from sandberth.lab.cluster.assets import assets_directory
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support.applying import wait_for_policies
 from tests.integration.support.harness import Objects

@@ -29,6 +29,7 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.listing import list_all
 from sandberth.kube.api.paths import capacity_path, node_path
+from sandberth.kube.interrupts import run_cancellable, run_with_cleanup
 from sandberth.kube.resources.poddecoding import decode_pod
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.lab.bench.errors import BenchError
@@ -44,7 +45,6 @@ from sandberth.lab.burst.recorder import SeenPod
 from sandberth.lab.burst.resources import PODS, SANDBOXES, Body
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import Display, display_for_stderr
-from sandberth.lab.cluster.interrupts import run_cancellable, run_with_cleanup
 from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support.usage_reporter import INTERVAL_SECONDS, usage_reported

@@ -58,7 +58,7 @@ def serve_scores(
     profiles = frozenset(scheduler_name.replace(",", " ").split())
     if not profiles:
         raise typer.BadParameter("name at least one profile, such as sandberth", param_hint="'--scheduler-name'")
-    from sandberth.control.scores.process import run_scores  # noqa: PLC0415 - Import late to keep --help fast.
+    from sandberth.control.extender.process import run_scores  # noqa: PLC0415 - Import late to keep --help fast.
     from sandberth.control.settings import ScoreSettings, Settings  # noqa: PLC0415
 
     settings = Settings(

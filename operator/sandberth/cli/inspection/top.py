@@ -247,7 +247,7 @@ def _age(row: "NodeRow") -> Cell:
 
 
 def _bar(figure: float, most: float) -> str:
-    from sandberth.lab.sim.histogram import bar_length  # noqa: PLC0415
+    from sandberth.core.histogram import bar_length  # noqa: PLC0415
 
     return "#" * bar_length(figure, most, _BAR)
 

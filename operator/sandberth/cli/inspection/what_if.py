@@ -153,7 +153,7 @@ def _requested_sandbox(
 
 
 def _print(answer: "Estimate", snapshot: "ClusterSnapshot", *, wide: bool) -> None:
-    from sandberth.lab.sim.histogram import bar_length  # noqa: PLC0415
+    from sandberth.core.histogram import bar_length  # noqa: PLC0415
 
     found = answer.forecast
     typer.echo(printable(_headline(answer, snapshot.parameters)))

@@ -161,8 +161,8 @@ def up(
     nodes = 3 if nodes is None else nodes
     interval = f"{duration_seconds(report_interval):g}s"
     with one_line_errors(), interruptible():
+        from sandberth.kube.interrupts import run_with_cleanup  # noqa: PLC0415
         from sandberth.lab.cluster import services  # noqa: PLC0415
-        from sandberth.lab.cluster.interrupts import run_with_cleanup  # noqa: PLC0415
         from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
         from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
 

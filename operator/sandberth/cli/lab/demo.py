@@ -97,7 +97,7 @@ def run_demo(
 
 
 def _print_burst(outcome: "Outcome", most: int) -> None:
-    from sandberth.lab.sim.histogram import histogram  # noqa: PLC0415
+    from sandberth.core.histogram import histogram  # noqa: PLC0415
 
     values = outcome.as_json()
     typer.echo(f"\n{outcome.setting}: {outcome.running} of {outcome.asked} Running after {outcome.seconds:.1f} s")

@@ -38,7 +38,7 @@ class TimedProgress:
 def up(name: str, workers: int, node_image: str, *, operator: bool, build: bool, samples: bool) -> None:
     """Start the cluster, install Sandberth, and print what runs and how long each step took."""
     with one_line_errors(), interruptible():
-        from sandberth.lab.cluster.interrupts import undisturbed  # noqa: PLC0415
+        from sandberth.kube.interrupts import undisturbed  # noqa: PLC0415
         from sandberth.lab.cluster.kind.cluster import KindCluster  # noqa: PLC0415
         from sandberth.lab.cluster.kind.deploy import apply_samples, deploy  # noqa: PLC0415
         from sandberth.lab.cluster.kind.docker import find_docker  # noqa: PLC0415

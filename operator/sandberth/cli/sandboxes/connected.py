@@ -49,7 +49,7 @@ def with_client(
     from sandberth.client import AsyncClient  # noqa: PLC0415
     from sandberth.kube import eventloop  # noqa: PLC0415
     from sandberth.kube.api.kubeconfig import cluster_access  # noqa: PLC0415
-    from sandberth.lab.cluster.interrupts import endings  # noqa: PLC0415
+    from sandberth.kube.interrupts import endings  # noqa: PLC0415
 
     access = cluster_access(kubeconfig, context=context)
     handler = logging.StreamHandler()

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.interrupts import run_cancellable, run_with_cleanup
 from sandberth.lab.bench import results
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.processes import find_processes
@@ -13,7 +14,6 @@ from sandberth.lab.bench.session import Surroundings, run_benchmark
 from sandberth.lab.bench.summary import Run, failures, summarize
 from sandberth.lab.burst.localcluster import ClusterPlan, kubeconfig_of, start_cluster
 from sandberth.lab.cluster.display import Display
-from sandberth.lab.cluster.interrupts import run_cancellable, run_with_cleanup
 from sandberth.lab.cluster.running import programs_of_cluster
 from sandberth.lab.statistics import rounded
 

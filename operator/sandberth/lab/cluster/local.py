@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any, Self
 
 from sandberth.core.wording import counted
+from sandberth.kube.interrupts import undisturbed
 from sandberth.lab.cluster import processes
 from sandberth.lab.cluster.api import ClusterApi
 from sandberth.lab.cluster.base import Cluster
 from sandberth.lab.cluster.controlplane import ClusterFolder, write_certificates
 from sandberth.lab.cluster.errors import ClusterError
-from sandberth.lab.cluster.interrupts import undisturbed
 from sandberth.lab.cluster.kubeconfig import write_kubeconfig
 from sandberth.lab.cluster.nodes import NodeSize, is_usable, node_object, wait_until_usable
 from sandberth.lab.cluster.places import KIND_STATE_FILE, locked, remove_cluster_directory

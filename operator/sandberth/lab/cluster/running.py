@@ -5,6 +5,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
+from sandberth.kube.interrupts import postponed
 from sandberth.lab.cluster import processes
 from sandberth.lab.cluster.api import ClusterApi
 from sandberth.lab.cluster.controlplane import (
@@ -15,7 +16,6 @@ from sandberth.lab.cluster.controlplane import (
     write_client_configs,
 )
 from sandberth.lab.cluster.errors import ClusterApiError, ClusterError, ClusterUnreachableError, ProgramFailedError
-from sandberth.lab.cluster.interrupts import postponed
 from sandberth.lab.cluster.packages import PACKAGE_FLAGS, is_packaged
 from sandberth.lab.cluster.places import clusters_directory
 from sandberth.lab.cluster.polling import wait_until

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import yaml
 
-from sandberth.lab.cluster.assets import SCHEDULER_COMPONENT, assets_directory
+from sandberth.kube.assets import SCHEDULER_COMPONENT, assets_directory
 from sandberth.lab.cluster.controlplane import SCHEDULER_RATE, ClusterFolder
 from sandberth.lab.cluster.ports import LOOPBACK
 from sandberth.lab.cluster.programs import ensure_programs

@@ -17,11 +17,11 @@ from random import Random
 from sandberth.flags import read_configmap
 from sandberth.kube import names
 from sandberth.kube.api.tls import client_context
+from sandberth.kube.assets import LOCAL_OVERLAY, SCHEDULER_COMPONENT, assets_directory
+from sandberth.kube.interrupts import postponed
 from sandberth.lab.cluster import processes
-from sandberth.lab.cluster.assets import LOCAL_OVERLAY, SCHEDULER_COMPONENT, assets_directory
 from sandberth.lab.cluster.controlplane import ClusterFolder
 from sandberth.lab.cluster.errors import ClusterApiError, ClusterError, ProgramFailedError
-from sandberth.lab.cluster.interrupts import postponed
 from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.lab.cluster.places import locked

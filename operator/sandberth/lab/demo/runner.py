@@ -13,6 +13,7 @@ from sandberth.core.wording import counted
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.interrupts import run_cancellable, run_with_cleanup
 from sandberth.lab.burst.burst import Burst, open_burst
 from sandberth.lab.burst.census import take_census
 from sandberth.lab.burst.localcluster import refresh_reports, restart_reporter, start_services
@@ -24,7 +25,6 @@ from sandberth.lab.burst.tasks import progress
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import Display
 from sandberth.lab.cluster.errors import ClusterError
-from sandberth.lab.cluster.interrupts import run_cancellable, run_with_cleanup
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.places import clusters_directory, is_locked, locked
 from sandberth.lab.cluster.state import Kubelets

@@ -5,7 +5,7 @@ from typing import Any
 
 from rich.table import Column, Table
 
-from sandberth.lab.sim.histogram import histogram
+from sandberth.core.histogram import histogram
 
 MAX_BARS = 40
 WIDTH = 100  # Result tables are rendered this many characters wide, so that no column is cut off.

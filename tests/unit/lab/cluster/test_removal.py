@@ -28,7 +28,7 @@ from sandberth.lab.demo.parameters import Parameters as DemoParameters
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning", "ignore::RuntimeWarning")
 
 SIGNALS = {signal.SIGINT, signal.SIGTERM}
-WATCHED = ("bench/measuring.py", "localcluster.py", "demo/runner.py", "cluster/local.py", "cluster/interrupts.py")
+WATCHED = ("bench/measuring.py", "localcluster.py", "demo/runner.py", "cluster/local.py", "kube/interrupts.py")
 
 
 class Machine:

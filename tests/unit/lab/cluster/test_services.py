@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from sandberth.core.errors import SandberthError
+from sandberth.kube.assets import LOCAL_OVERLAY, assets_directory
 from sandberth.lab.cluster import processes, services
-from sandberth.lab.cluster.assets import LOCAL_OVERLAY, assets_directory
 from sandberth.lab.cluster.errors import ClusterError, ProgramFailedError
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.state import ClusterOptions, ClusterState, Service
@@ -45,7 +46,7 @@ def test_search_for_crds_and_manifests_skips_a_folder_that_does_not_have_both(tm
         folder.mkdir(parents=True)
 
     assert assets_directory((tmp_path / "none", half, whole)) == whole
-    with pytest.raises(ClusterError, match="crds and manifests are in none of"):
+    with pytest.raises(SandberthError, match="crds and manifests are in none of"):
         assets_directory((half,))
 
 

@@ -1,6 +1,6 @@
 import pytest
 
-from sandberth.lab.sim.histogram import bar_length, histogram
+from sandberth.core.histogram import bar_length, histogram
 
 
 def test_histogram_shows_name_bar_and_count_for_each_node() -> None:

@@ -8,7 +8,7 @@ import yaml
 
 from sandberth.cli.doctor.checks.installation import Object, Right
 from sandberth.kube import names
-from sandberth.lab.cluster.assets import assets_directory
+from sandberth.kube.assets import assets_directory
 
 POOL_CRD = f"{names.SANDBOXPOOLS}.{names.GROUP}"
 POOL_POLICY = f"pools.{names.GROUP}"

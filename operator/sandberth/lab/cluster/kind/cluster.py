@@ -15,10 +15,10 @@ from typing import Any, Self
 import yaml
 
 from sandberth.core.wording import counted
+from sandberth.kube.interrupts import undisturbed
 from sandberth.lab.cluster.api import ClusterApi
 from sandberth.lab.cluster.base import Cluster
 from sandberth.lab.cluster.errors import ClusterApiError, ClusterError, ClusterUnreachableError, ProgramFailedError
-from sandberth.lab.cluster.interrupts import undisturbed
 from sandberth.lab.cluster.kind import hostsettings
 from sandberth.lab.cluster.kind.configuration import kind_configuration
 from sandberth.lab.cluster.kind.docker import Docker, find_docker

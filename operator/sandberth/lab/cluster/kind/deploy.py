@@ -6,7 +6,7 @@ from typing import Any
 import yaml
 
 from sandberth.kube import names
-from sandberth.lab.cluster.assets import assets_directory
+from sandberth.kube.assets import assets_directory
 from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.kind.cluster import KindCluster
 from sandberth.lab.cluster.kind.image import DEFAULT_TAG, build_image

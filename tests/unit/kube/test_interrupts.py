@@ -7,7 +7,7 @@ import sys
 import threading
 from pathlib import Path
 
-from sandberth.lab.cluster.interrupts import undisturbed
+from sandberth.kube.interrupts import undisturbed
 
 ROOT = Path(__file__).parents[4]
 COMMAND = """

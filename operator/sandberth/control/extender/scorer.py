@@ -7,10 +7,10 @@ from functools import lru_cache
 import msgspec
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.scores.affinity import most_preferred
-from sandberth.control.scores.history import DecisionHistory, Scored
-from sandberth.control.scores.inprogress import InProgress
-from sandberth.control.scores.protocol import MAX_SCORE, InvalidRequestError, Request, encode_scores
+from sandberth.control.extender.affinity import most_preferred
+from sandberth.control.extender.history import DecisionHistory, Scored
+from sandberth.control.extender.inprogress import InProgress
+from sandberth.control.extender.protocol import MAX_SCORE, InvalidRequestError, Request, encode_scores
 from sandberth.control.settings import ScoreSettings
 from sandberth.core.accounting.account import MIN_SCORED_CPU
 from sandberth.core.accounting.modes import AccountingMode

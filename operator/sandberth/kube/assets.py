@@ -2,17 +2,17 @@
 
 from pathlib import Path
 
-from sandberth.lab.cluster.errors import ClusterError
+from sandberth.core.errors import SandberthError
 
-_PACKAGE = Path(__file__).parents[2]
+_PACKAGE = Path(__file__).parents[1]
 _PLACES = (_PACKAGE / "assets", _PACKAGE.parents[1])
 LOCAL_OVERLAY = "manifests/overlays/local"
 SCHEDULER_COMPONENT = "manifests/components/scheduler"
 
 
 def assets_directory(places: tuple[Path, ...] = _PLACES) -> Path:
-    """Return the first folder that holds both `crds` and `manifests`. Raises ClusterError if none does."""
+    """Return the first folder that holds both `crds` and `manifests`. Raises SandberthError if none does."""
     for place in places:
         if (place / "crds").is_dir() and (place / "manifests").is_dir():
             return place
-    raise ClusterError(f"crds and manifests are in none of {', '.join(map(str, places))}; reinstall sandberth")
+    raise SandberthError(f"crds and manifests are in none of {', '.join(map(str, places))}; reinstall sandberth")

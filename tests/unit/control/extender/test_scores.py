@@ -11,9 +11,9 @@ from prometheus_client import Counter as Metric
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
-from sandberth.control.scores.protocol import MAX_NODES, MAX_REQUEST_BYTES, InvalidRequestError, decode_request
-from sandberth.control.scores.scorer import Scorer
-from sandberth.control.scores.server import ExtenderServer
+from sandberth.control.extender.protocol import MAX_NODES, MAX_REQUEST_BYTES, InvalidRequestError, decode_request
+from sandberth.control.extender.scorer import Scorer
+from sandberth.control.extender.server import ExtenderServer
 from sandberth.control.settings import ScoreSettings, Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.nodes.facts import Taint

@@ -3,8 +3,8 @@
 import json
 from random import Random
 
-from sandberth.control.scores import history as history_module
-from sandberth.control.scores.history import DecisionHistory, Scored
+from sandberth.control.extender import history as history_module
+from sandberth.control.extender.history import DecisionHistory, Scored
 from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.core.placement.parameters import Parameters
 from tests.support.builders import NOW_S, a_fleet, a_node, some_requirements

@@ -15,10 +15,10 @@ from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.flags import FlagSource
 from sandberth.control.dashboard.page import Page
 from sandberth.control.dashboard.pagedata import Queues
+from sandberth.control.extender.scorer import Scorer
+from sandberth.control.extender.server import ExtenderServer
 from sandberth.control.nodes.metrics import exposition
 from sandberth.control.process import set_up_logging, stop_on_signals, tune_garbage_collector
-from sandberth.control.scores.scorer import Scorer
-from sandberth.control.scores.server import ExtenderServer
 from sandberth.control.settings import ScoreSettings, Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.server import Server

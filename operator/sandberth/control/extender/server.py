@@ -6,8 +6,8 @@ from collections.abc import Callable
 from aiohttp import web
 from prometheus_client import Counter
 
-from sandberth.control.scores.protocol import MAX_REQUEST_BYTES, InvalidRequestError, decode_request
-from sandberth.control.scores.scorer import Scorer
+from sandberth.control.extender.protocol import MAX_REQUEST_BYTES, InvalidRequestError, decode_request
+from sandberth.control.extender.scorer import Scorer
 from sandberth.core.errors import SandberthError
 from sandberth.kube.listening import listening_socket
 
