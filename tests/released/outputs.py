@@ -18,11 +18,11 @@ from typer.testing import CliRunner
 
 from sandberth.cli.root import app
 from sandberth.lab.bench import results
-from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.parameters import BenchParameters
 from sandberth.lab.bench.session import Surroundings
-from sandberth.lab.bench.summary import Reading, Readings, summarize
+from sandberth.lab.bench.summary import MeterReading, Readings, summarize
 from sandberth.lab.burst.nodeload import Census
-from sandberth.lab.cluster.processes import Process
+from sandberth.lab.cluster.processes import LocalProcess
 from sandberth.lab.cluster.running import RunningPrograms
 from sandberth.lab.cluster.state import ClusterOptions, ClusterState
 from sandberth.lab.statistics import rounded
@@ -62,7 +62,7 @@ def output_lines():
         yield from _lines("list", _printed("list", *cluster) | {"items": [{}]})
     short = ("simulate", "--duration", "1", "--nodes", "2")
     yield from _lines("simulate", _printed(*short), _printed(*short, "--measure-after", "0.5", "--sample-size", "all"))
-    yield from _lines("bench", _benchmark(Parameters()), _benchmark(Parameters(rate=2.0)))
+    yield from _lines("bench", _benchmark(BenchParameters()), _benchmark(BenchParameters(rate=2.0)))
     with _fake_local_cluster():
         yield from _lines("cluster status", _printed("cluster", "status"))
 
@@ -199,8 +199,8 @@ def a_list(items):
 
 
 def _benchmark(parameters):
-    before = Reading({"api": 1.0}, Counter(), Counter())
-    after = Reading({"api": 2.0}, Counter({("POST", "pods"): 1}), Counter())
+    before = MeterReading({"api": 1.0}, Counter(), Counter())
+    after = MeterReading({"api": 2.0}, Counter({("POST", "pods"): 1}), Counter())
     around = {
         "census": Census({"node-1": 8000}, used={"node-1": 100}),
         "readings": Readings(before, after, after, after, {"api": 2**20}),
@@ -229,7 +229,7 @@ def _fake_local_cluster():
     with TemporaryDirectory() as cache, patch.dict(os.environ, {"XDG_CACHE_HOME": cache}):
         folder = Path(cache) / "sandberth/clusters/default"
         folder.mkdir(parents=True)
-        ended = Process(2**22 + 1, "never")
+        ended = LocalProcess(2**22 + 1, "never")
         state = ClusterState(ClusterOptions(), "/programs", True, {"kube-apiserver": 1}, {"kube-apiserver": ended})
         state.write(folder / "state.json")
         with patch.multiple(RunningPrograms, is_ready=lambda _: True, api=lambda _: Api()):

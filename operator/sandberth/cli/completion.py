@@ -19,7 +19,7 @@ _NO_FILES = 4  # Tells kubectl not to complete file names (cobra's ShellCompDire
 _NO_SPACE_NOR_FILES = 6
 
 
-class Shell(StrEnum):
+class CompletionShell(StrEnum):
     BASH = "bash"
     ZSH = "zsh"
     FISH = "fish"
@@ -39,7 +39,7 @@ def enable_completion() -> None:
         completion_init()
 
 
-def print_script(shell: Annotated[Shell, typer.Argument(help="The shell that the script is for.")]) -> None:
+def print_script(shell: Annotated[CompletionShell, typer.Argument(help="The shell that the script is for.")]) -> None:
     """Print a shell completion script.
 
     To install it permanently, save it in the shell's completion folder; see docs/reference/commands.md.
@@ -49,7 +49,7 @@ def print_script(shell: Annotated[Shell, typer.Argument(help="The shell that the
     from typer.completion import get_completion_script  # type: ignore[attr-defined]  # noqa: PLC0415
 
     script = get_completion_script(prog_name="sandberth", complete_var=VARIABLE, shell=shell.value)
-    if shell is Shell.BASH:  # Stop bash from adding a space after completing `KEY=`.
+    if shell is CompletionShell.BASH:  # Stop bash from adding a space after completing `KEY=`.
         script = script.replace(
             "    return 0\n", '    [[ "${COMPREPLY[0]-}" == *= ]] && compopt -o nospace\n    return 0\n'
         )
@@ -64,7 +64,7 @@ def print_kubectl_completions(app: typer.Typer) -> None:
     *whole, begun = sys.argv[1:] or [""]
     line = f"{shlex.join(['sandberth', *whole])} {begun and shlex.quote(begun)}"
     os.environ |= {
-        VARIABLE: f"complete_{Shell.FISH}",
+        VARIABLE: f"complete_{CompletionShell.FISH}",
         "_TYPER_COMPLETE_ARGS": line,
         "_TYPER_COMPLETE_FISH_ACTION": "get-args",
     }

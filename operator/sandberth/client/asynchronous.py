@@ -16,7 +16,7 @@ from sandberth.client.contexts import NeedsAsyncWith
 from sandberth.client.fields import SandboxFields, check_wait, generate_name, idle_fields, keep_alive_of, sandbox_body
 from sandberth.client.keepalive import KeepAlive
 from sandberth.client.milestones import Milestone, Snapshot
-from sandberth.client.requests import Requests
+from sandberth.client.requests import SandboxApi
 from sandberth.client.sandbox import START_SECONDS, AsyncSandbox
 from sandberth.client.tasks import Tasks, cancel
 from sandberth.client.watching import SharedWatch
@@ -60,7 +60,7 @@ class AsyncClient:
         self._queues = CommandQueues(commands_at_once)
         access = access or cluster_access(kubeconfig, context=context)
         self.namespace = namespace or access.namespace
-        self._requests = Requests(access, timeout_seconds=request_timeout)
+        self._requests = SandboxApi(access, timeout_seconds=request_timeout)
         self._shared_watch = SharedWatch(self._requests, self.namespace)
         self._tasks = Tasks()
         self._keep_alive: KeepAlive | None = None

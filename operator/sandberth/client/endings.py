@@ -16,54 +16,54 @@ _POD_LOST = "PodLost"
 
 
 @dataclass(frozen=True, slots=True)
-class Ending:
+class EndReason:
     reason: str
     text: str
 
 
-def of_deleted_sandbox(last_read: Snapshot) -> Ending:
+def of_deleted_sandbox(last_read: Snapshot) -> EndReason:
     lifetime = last_read.manifest.get("spec", {}).get("lifetime") or {}
     may_have_expired = "shutdownTime" in lifetime and lifetime.get("shutdownPolicy") == "Delete"
     if may_have_expired:
-        return Ending(_DELETED, "it was deleted, by a user or because it had expired")
-    return Ending(_DELETED, "it was deleted")
+        return EndReason(_DELETED, "it was deleted, by a user or because it had expired")
+    return EndReason(_DELETED, "it was deleted")
 
 
-def of_sandbox(sandbox: Snapshot) -> Ending | None:
+def of_sandbox(sandbox: Snapshot) -> EndReason | None:
     finished = sandbox.status.condition(SandboxCondition.FINISHED)
     if sandbox.ending and finished is not None:
-        return Ending(finished.reason, sandbox.ending)
+        return EndReason(finished.reason, sandbox.ending)
     if sandbox.manifest["metadata"].get("deletionTimestamp"):
-        return Ending(_DELETED, "it was deleted")
+        return EndReason(_DELETED, "it was deleted")
     if sandbox.manifest["spec"].get("suspended"):
-        return Ending(PlacedReason.SUSPENDED, "it was suspended")
+        return EndReason(PlacedReason.SUSPENDED, "it was suspended")
     return None
 
 
-def of_pod(pod: Mapping[str, Any] | None, container: str) -> Ending | None:
+def of_pod(pod: Mapping[str, Any] | None, container: str) -> EndReason | None:
     """Return why a Pod's container has ended, or None if it seems to be running. `pod` is None if it is gone."""
     if pod is None:
-        return Ending(_POD_LOST, "its Pod was deleted")
+        return EndReason(_POD_LOST, "its Pod was deleted")
     return of_disruption(pod) or _of_container(pod["status"], container)
 
 
-def of_disruption(pod: Mapping[str, Any]) -> Ending | None:
+def of_disruption(pod: Mapping[str, Any]) -> EndReason | None:
     """Return the ending of a Pod that Kubernetes has stopped, or None if nothing shows that."""
     status = pod["status"]
     # A Pod has its own reason, such as "Evicted", only if Kubernetes has stopped it. A program's exit sets none.
     if status.get("reason"):
         return _ending("its Pod failed", status)
     if hides_rejection(msgspec.convert(status, PodStatus)):
-        return Ending(*HIDDEN_REJECTION)
+        return EndReason(*HIDDEN_REJECTION)
     for condition in status.get("conditions") or ():
         if condition["type"] == "DisruptionTarget" and condition["status"] == "True":
             return _ending("its Pod was evicted", condition)
     if pod["metadata"].get("deletionTimestamp"):
-        return Ending(_POD_LOST, "its Pod was deleted")
+        return EndReason(_POD_LOST, "its Pod was deleted")
     return None
 
 
-def _of_container(pod_status: Mapping[str, Any], container: str) -> Ending | None:
+def _of_container(pod_status: Mapping[str, Any], container: str) -> EndReason | None:
     status = _container_status(pod_status, container)
     state = status.get("state") or {}
     if "running" in state:
@@ -73,7 +73,7 @@ def _of_container(pod_status: Mapping[str, Any], container: str) -> Ending | Non
     if terminated:
         return _ending(f"its container exited with code {terminated['exitCode']}", terminated)
     if pod_status.get("phase") == "Pending":
-        return Ending(_POD_LOST, "its Pod has not started, or was replaced")
+        return EndReason(_POD_LOST, "its Pod has not started, or was replaced")
     return None
 
 
@@ -84,8 +84,8 @@ def _container_status(pod_status: Mapping[str, Any], container: str) -> Mapping[
     return next((status for status in (*statuses, *init_statuses) if status["name"] == container), {})
 
 
-def _ending(summary: str, source: Mapping[str, Any]) -> Ending:
+def _ending(summary: str, source: Mapping[str, Any]) -> EndReason:
     """Build an ending from the `reason` and `message` of a Pod status, a condition or a container state."""
     reason = source.get("reason", "")
     details = ", ".join(part for part in (reason, source.get("message")) if part)
-    return Ending(reason, f"{summary} ({details})" if details else summary)
+    return EndReason(reason, f"{summary} ({details})" if details else summary)

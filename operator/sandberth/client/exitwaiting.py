@@ -24,7 +24,7 @@ async def wait_for_exit(locator: Locator, container: str) -> Exit:
     if (disruption := endings.of_disruption(pod)) is not None:
         raise _failure(locator.last_read(), disruption)
     if program_exit is None:
-        raise _failure(locator.last_read(), endings.Ending("", "see its conditions"))
+        raise _failure(locator.last_read(), endings.EndReason("", "see its conditions"))
     if program_exit.code == 0 and _may_hide_eviction(pod):
         eviction = await _wait_for_operator_verdict(locator, pod)
         if eviction is not None:
@@ -32,7 +32,7 @@ async def wait_for_exit(locator: Locator, container: str) -> Exit:
     return program_exit
 
 
-def _failure(sandbox: Snapshot, cause: endings.Ending) -> SandboxFailed:
+def _failure(sandbox: Snapshot, cause: endings.EndReason) -> SandboxFailed:
     text = f"failed: {cause.text}"
     return SandboxFailed(sandbox.namespace, sandbox.name, text, reason=cause.reason, message=cause.text)
 
@@ -98,7 +98,7 @@ def _has_disk_limit(pod_spec: Mapping[str, Any]) -> bool:
     return any(volume.get("emptyDir", {}).get("sizeLimit") for volume in pod_spec.get("volumes", ()))
 
 
-async def _wait_for_operator_verdict(locator: Locator, pod: Mapping[str, Any]) -> endings.Ending | None:
+async def _wait_for_operator_verdict(locator: Locator, pod: Mapping[str, Any]) -> endings.EndReason | None:
     """Wait for the operator, which sees evictions in the Events, to judge a Pod whose program has exited with 0.
 
     Return why the Pod has failed, or None if it has succeeded or no verdict arrives.
@@ -113,7 +113,9 @@ async def _wait_for_operator_verdict(locator: Locator, pod: Mapping[str, Any]) -
                 if sandbox.status.phase is Phase.SUCCEEDED:
                     return None
                 if sandbox.ending or is_gone:
-                    return endings.of_sandbox(sandbox) or endings.Ending("PodLost", "its Pod was lost; see its Events")
+                    return endings.of_sandbox(sandbox) or endings.EndReason(
+                        "PodLost", "its Pod was lost; see its Events"
+                    )
                 await asyncio.sleep(_POLL_SECONDS)
     return None
 

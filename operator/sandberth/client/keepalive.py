@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 
 from sandberth.client.errors import SandboxNotFound
 from sandberth.client.fields import timestamp
-from sandberth.client.requests import Requests
+from sandberth.client.requests import SandboxApi
 from sandberth.client.tasks import Tasks, cancel
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client as Connection
@@ -37,7 +37,7 @@ class _Renewal(NamedTuple):
 class KeepAlive:
     """Keeps the Sandboxes of one client alive, in one event loop."""
 
-    def __init__(self, requests: Requests, tasks: Tasks, namespace: str) -> None:
+    def __init__(self, requests: SandboxApi, tasks: Tasks, namespace: str) -> None:
         self._requests = requests
         self._tasks = tasks
         self._namespace = namespace

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from sandberth.client.errors import Forbidden, SandboxNotFound, SandboxNotRunning
 from sandberth.client.milestones import Snapshot
-from sandberth.client.requests import Requests
+from sandberth.client.requests import SandboxApi
 from sandberth.kube.api.client import Client as Connection
 from sandberth.kube.api.client import whole_object
 from sandberth.kube.api.errors import ApiError
@@ -34,7 +34,7 @@ _MAX_PAUSE_SECONDS = 0.5
 
 
 @dataclass(frozen=True, slots=True)
-class Pod:
+class LocatedPod:
     """One Pod of a Sandbox. `identity` distinguishes it from earlier and later Pods at the same API path.
 
     `body` is the Pod as it was found. If the user may not read Pods it is None, and `ending` says how the Sandbox has
@@ -63,12 +63,12 @@ class Pod:
 class Locator:
     """Finds the Pod of one Sandbox. `last_read` returns the Sandbox's cached state, which may be out of date."""
 
-    def __init__(self, requests: Requests, last_read: Callable[[], Snapshot]) -> None:
+    def __init__(self, requests: SandboxApi, last_read: Callable[[], Snapshot]) -> None:
         self._requests = requests
         self.last_read = last_read
         self._may_read_pods = True
 
-    async def with_pod(self, request: Callable[[Pod], Awaitable[T]]) -> T:
+    async def with_pod(self, request: Callable[[LocatedPod], Awaitable[T]]) -> T:
         """Send a request to the Sandbox's Pod. If that Pod is gone and has been replaced, retry with the new Pod."""
         snapshot = self.last_read()
         is_refreshed = False
@@ -93,7 +93,7 @@ class Locator:
                 raise
         return await request(newest_pod)
 
-    async def confirm(self, pod: Pod) -> None:
+    async def confirm(self, pod: LocatedPod) -> None:
         """Raise SandboxNotFound if another Pod may have taken the name of `pod` since it was found."""
         if pod.body is None:  # The user may not read Pods, so only the status can show a replacement.
             snapshot = await self.read_sandbox()
@@ -110,14 +110,14 @@ class Locator:
         last = self.last_read()
         return last.updated(await self._requests.get(last.namespace, last.name))
 
-    async def body_of(self, pod: Pod) -> dict[str, Any] | None:
+    async def body_of(self, pod: LocatedPod) -> dict[str, Any] | None:
         """Return the Pod object as it is now, or None if it is gone or the Sandbox does not own it."""
         return await self._owned_body(self.last_read(), pod.path)
 
     async def read_pod(self) -> dict[str, Any]:
         """Return the Pod object. Raises SandboxNotFound if it is gone or being deleted."""
 
-        async def read(pod: Pod) -> dict[str, Any]:
+        async def read(pod: LocatedPod) -> dict[str, Any]:
             body = pod.body or await self.body_of(pod)
             if body is None or body["metadata"].get("deletionTimestamp"):
                 raise _lost_pod_error(self.last_read())
@@ -125,7 +125,7 @@ class Locator:
 
         return await self.with_pod(read)
 
-    async def _find(self, snapshot: Snapshot) -> Pod:
+    async def _find(self, snapshot: Snapshot) -> LocatedPod:
         """Return the Sandbox's Pod. After a warm start, wait until the Sandbox owns the warm Pod or a replacement."""
         namespace = snapshot.namespace
         name = snapshot.name
@@ -157,7 +157,7 @@ class Locator:
             return pod
         raise _no_pod_error(snapshot)
 
-    async def _cold_pod(self, snapshot: Snapshot) -> Pod | None:
+    async def _cold_pod(self, snapshot: Snapshot) -> LocatedPod | None:
         if self._may_read_pods:
             try:
                 return await self._owned_pod(snapshot)
@@ -168,13 +168,13 @@ class Locator:
                 self._may_read_pods = False
         return _pod_in_status(await self.read_sandbox())
 
-    async def _owned_pod(self, snapshot: Snapshot) -> Pod | None:
+    async def _owned_pod(self, snapshot: Snapshot) -> LocatedPod | None:
         path = pod_path(snapshot.namespace, snapshot.status.pod_name or snapshot.name)
         body = await self._owned_body(snapshot, path)
         if body is None:
             return None
         launcher_container = _launcher_container(body) if snapshot.is_warm else None
-        return Pod(path, body["metadata"]["uid"], launcher_container, body)
+        return LocatedPod(path, body["metadata"]["uid"], launcher_container, body)
 
     async def _owned_body(self, snapshot: Snapshot, path: str) -> dict[str, Any] | None:
         body = await self._read_body(path)
@@ -206,7 +206,7 @@ def _launcher_container(pod: dict[str, Any]) -> str | None:
     return None
 
 
-def _pod_in_status(snapshot: Snapshot) -> Pod | None:
+def _pod_in_status(snapshot: Snapshot) -> LocatedPod | None:
     """Return the Pod of a cold start, if the status says that the Sandbox has one."""
     status = snapshot.status
     if status.pod_name is None or snapshot.is_warm:
@@ -216,7 +216,7 @@ def _pod_in_status(snapshot: Snapshot) -> Pod | None:
         return None
     attempt = status.placement.attempt if status.placement else 0
     path = pod_path(snapshot.namespace, status.pod_name)
-    return Pod(path, identity=f"attempt {attempt}", ending=snapshot.ending)
+    return LocatedPod(path, identity=f"attempt {attempt}", ending=snapshot.ending)
 
 
 def _lost_pod_error(snapshot: Snapshot) -> SandboxNotFound:

@@ -39,7 +39,7 @@ _PAGE_SIZE = 500
 _INVALID_REASONS = frozenset({"Invalid", "BadRequest"})
 
 
-class Requests:
+class SandboxApi:
     """One user's Sandbox requests to one API server, in one event loop. Connects on first use."""
 
     def __init__(self, access: ClusterAccess, *, timeout_seconds: float) -> None:

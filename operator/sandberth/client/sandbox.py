@@ -32,7 +32,7 @@ from sandberth.client.locating import Locator
 from sandberth.client.logs.reading import Logs
 from sandberth.client.milestones import Milestone, Snapshot
 from sandberth.client.ports import Address, Ports
-from sandberth.client.requests import Requests
+from sandberth.client.requests import SandboxApi
 from sandberth.client.sockets import Sockets
 from sandberth.client.tasks import Tasks
 from sandberth.client.watching import Gone, Mailbox, ReadAgain, SharedWatch
@@ -59,7 +59,7 @@ class AsyncSandbox:
 
     def __init__(
         self,
-        requests: Requests,
+        requests: SandboxApi,
         shared_watch: SharedWatch,
         snapshot: Snapshot,
         tasks: Tasks,

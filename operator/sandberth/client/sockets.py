@@ -8,9 +8,9 @@ from http import HTTPStatus
 
 from sandberth.client import channels
 from sandberth.client.errors import SandboxNotRunning
-from sandberth.client.locating import Locator, Pod
+from sandberth.client.locating import LocatedPod, Locator
 from sandberth.client.rejections import translate_pod_error
-from sandberth.client.requests import Requests
+from sandberth.client.requests import SandboxApi
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError, NotConnected, Unreachable
 from sandberth.kube.api.retries import client_pause
@@ -27,13 +27,13 @@ class NodeError(SandboxNotRunning):
 class Sockets:
     """Opens websockets to the Pod of one Sandbox. Errors name the Sandbox instead of the Pod."""
 
-    requests: Requests
+    requests: SandboxApi
     locator: Locator
     namespace: str
     name: str
 
     async def open_confirmed(
-        self, stack: AsyncExitStack, pod: Pod, subresource: str, query: Sequence[tuple[str, str]]
+        self, stack: AsyncExitStack, pod: LocatedPod, subresource: str, query: Sequence[tuple[str, str]]
     ) -> PingingWebSocket:
         """Open a websocket, and return it only if it leads to `pod`. Raises SandboxNotFound otherwise.
 
@@ -47,7 +47,7 @@ class Sockets:
         return socket
 
     async def open(
-        self, stack: AsyncExitStack, pod: Pod, subresource: str, query: Sequence[tuple[str, str]]
+        self, stack: AsyncExitStack, pod: LocatedPod, subresource: str, query: Sequence[tuple[str, str]]
     ) -> PingingWebSocket:
         """Open a websocket that closes with `stack`. Retry a busy or absent server, but not a lost response."""
         if pod.ending:
@@ -73,7 +73,7 @@ class Sockets:
         except TimeoutError as error:
             raise Unreachable("GET", path, last_error or error) from error
 
-    async def check_access(self, pod: Pod, subresource: str) -> None:
+    async def check_access(self, pod: LocatedPod, subresource: str) -> None:
         """Raise Forbidden if the user may not use a Pod subresource, or SandboxNotFound if the Pod is gone."""
         connection = await self.requests.connection()
         try:

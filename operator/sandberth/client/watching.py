@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from sandberth.client.requests import Requests
+from sandberth.client.requests import SandboxApi
 from sandberth.client.tasks import cancel
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client as Connection
@@ -99,7 +99,7 @@ class Mailbox:
 class SharedWatch:
     """Runs one shared watch on the Sandboxes of a namespace and delivers updates to waiting callers."""
 
-    def __init__(self, requests: Requests, namespace: str) -> None:
+    def __init__(self, requests: SandboxApi, namespace: str) -> None:
         self._requests = requests
         self._namespace = namespace
         self._path = sandbox_path(namespace)

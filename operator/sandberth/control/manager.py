@@ -22,7 +22,7 @@ from sandberth.control.cache.flags import FlagSource
 from sandberth.control.cache.flagstatus import publish_flags
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.cache.resync import Resync
-from sandberth.control.dashboard.page import Page
+from sandberth.control.dashboard.page import DashboardService
 from sandberth.control.dashboard.pagedata import Queues
 from sandberth.control.gauges import Gauges
 from sandberth.control.leaderelection.candidate import Timing
@@ -122,9 +122,9 @@ class Operator:
         self.server = Server(
             alive=self._liveness_problem, ready=self._readiness_problem, exposition=self.render_metrics
         )
-        self.page: Page | None = None
+        self.page: DashboardService | None = None
         if settings.dashboard_port:
-            self.page = Page(self.state, role=self._role, leader=self._leader, queues=self._queues)
+            self.page = DashboardService(self.state, role=self._role, leader=self._leader, queues=self._queues)
 
         self._access = access
         self._on_kopf_started = on_kopf_started

@@ -18,7 +18,7 @@ _Sums = dict[str, int]  # `_Sums` holds CPU in millicores, and every other resou
 
 
 @dataclass(frozen=True, slots=True)
-class Port:
+class RequestedPort:
     """Describes one port of a container. A host port of 0 binds no port on the node."""
 
     container_port: int
@@ -28,14 +28,14 @@ class Port:
 
 
 @dataclass(frozen=True, slots=True)
-class Container:
+class ContainerResources:
     """Holds one container's resources. `allocated` and `actual` matter during an in-place resize, and may be empty."""
 
     requests: Amounts = field(default_factory=dict)
     limits: Amounts = field(default_factory=dict)
     allocated: Amounts = field(default_factory=dict)
     actual: Amounts = field(default_factory=dict)
-    ports: Sequence[Port] = ()
+    ports: Sequence[RequestedPort] = ()
     is_sidecar: bool = False
 
 
@@ -43,8 +43,8 @@ class Container:
 class PodShape:
     """Holds the fields that decide a Pod's effective requests. Its own amounts are the Pod-level resources."""
 
-    containers: Sequence[Container]
-    init_containers: Sequence[Container] = ()
+    containers: Sequence[ContainerResources]
+    init_containers: Sequence[ContainerResources] = ()
     requests: Amounts = field(default_factory=dict)
     limits: Amounts = field(default_factory=dict)
     allocated: Amounts = field(default_factory=dict)
@@ -91,7 +91,7 @@ def _memory_burst(pod: PodShape, requested_bytes: int) -> int:
     if "memory" not in pod.limits and not any(_may_burst(container) for container in all_containers):
         return 0
 
-    def at_limit(container: Container) -> Container:
+    def at_limit(container: ContainerResources) -> ContainerResources:
         """Without requests, a container's limits count."""
         return replace(container, requests={}) if _may_burst(container) else container
 
@@ -105,11 +105,11 @@ def _memory_burst(pod: PodShape, requested_bytes: int) -> int:
     return max(0, limit_bytes - requested_bytes)
 
 
-def _may_burst(container: Container) -> bool:
+def _may_burst(container: ContainerResources) -> bool:
     return "memory" in container.limits and container.limits["memory"] != container.requests.get("memory")
 
 
-def _container_sums(container: Container, resize_is_infeasible: bool) -> _Sums:
+def _container_sums(container: ContainerResources, resize_is_infeasible: bool) -> _Sums:
     sums = _parsed(container.requests)
     for name, quantity in container.limits.items():
         if name not in sums:
@@ -117,7 +117,7 @@ def _container_sums(container: Container, resize_is_infeasible: bool) -> _Sums:
     return _with_resize(sums, container, resize_is_infeasible)
 
 
-def _with_resize(wanted: _Sums, holder: Container | PodShape, resize_is_infeasible: bool) -> _Sums:
+def _with_resize(wanted: _Sums, holder: ContainerResources | PodShape, resize_is_infeasible: bool) -> _Sums:
     """Return the maximum of desired, allocated and actual amounts, because a resize may go either way."""
     if not (holder.allocated or holder.actual):
         return wanted

@@ -28,7 +28,7 @@ from sandberth.reporter.schedule import Schedule, slot_of
 from sandberth.reporter.settings import ReporterSettings, UsageSource
 from sandberth.reporter.snapshot import PodsByNode, report_body, take_snapshot
 from sandberth.reporter.usage import NodeMetrics
-from sandberth.reporter.writing import Outcome, ReportApi, Writer
+from sandberth.reporter.writing import ReportApi, WriteOutcome, Writer
 
 LOG = logging.getLogger(__name__)
 # Limit concurrent report writes, so that requests to create Pods do not queue behind them at the API server. One
@@ -169,7 +169,7 @@ class ApiReporter:
                 self.failed += 1
                 self._failing[capacity.name] = _cause(error)
             else:
-                self.written += outcome is Outcome.WRITTEN
+                self.written += outcome is WriteOutcome.WRITTEN
                 self._failing.pop(capacity.name, None)
 
     def _body(self, node: NodeFacts) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from typing import ClassVar
 
 import msgspec
 
-from sandberth.kube.resources.podmodel import OwnerReference, Slim
+from sandberth.kube.resources.podmodel import PodOwner, Slim
 
 _USUAL_INTERVAL_SECONDS = 20.0
 
@@ -16,7 +16,7 @@ class _Metadata(Slim):
     name: str
     uid: str
     resource_version: str
-    owner_references: list[OwnerReference] | None = None
+    owner_references: list[PodOwner] | None = None
 
 
 class _Report(Slim):

@@ -19,7 +19,7 @@ from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.kubeconfig import SERVICE_ACCOUNT, ClusterAccess, TokenSource
 from sandberth.kube.api.tls import client_context
 from sandberth.kube.resources.poddecoding import pod_facts
-from sandberth.kube.resources.podmodel import Metadata, Pod, Slim
+from sandberth.kube.resources.podmodel import Pod, PodMetadata, Slim
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.reportlines import MAX_AMOUNT
 from sandberth.reporter.connection import Connection
@@ -108,7 +108,7 @@ class _Containers(Slim):
 
 
 class _RunningPod(Slim):
-    metadata: Metadata
+    metadata: PodMetadata
     spec: _Containers
 
 

@@ -25,8 +25,8 @@ from sandberth.reporter.probes import exposition
 from sandberth.reporter.problemlog import ProblemLog
 from sandberth.reporter.schedule import Schedule
 from sandberth.reporter.settings import KubeletSettings, UsageSource
-from sandberth.reporter.snapshot import Snapshot, report_body, take_snapshot, usage_by_attempt
-from sandberth.reporter.writing import Outcome, ReportApi, Writer
+from sandberth.reporter.snapshot import NodeSnapshot, report_body, take_snapshot, usage_by_attempt
+from sandberth.reporter.writing import ReportApi, WriteOutcome, Writer
 
 LOG = logging.getLogger(__name__)
 _FIRST_RETRY_SECONDS: Final = 1.0
@@ -140,14 +140,14 @@ class KubeletReporter:
         if usage is not None and usage.pod_memory:
             report["sandboxMemory"] = usage_by_attempt(sampled_pods, usage.pod_memory)
         outcome = await self.writer.write(capacity, lambda: report)
-        if outcome is Outcome.WRITTEN:
+        if outcome is WriteOutcome.WRITTEN:
             self._seen = capacity
             self._unready = None
             self.written += 1
             self._reports.end()
             return
         self._seen = None
-        if outcome is Outcome.SUPERSEDED:
+        if outcome is WriteOutcome.SUPERSEDED:
             self._unready = "another reporter has taken over this node"
             return
         self.writer.forget(capacity.uid)
@@ -175,7 +175,7 @@ class KubeletReporter:
         self._stats.end()
         return used
 
-    async def _snapshot(self) -> tuple[tuple[PodFacts, ...], Snapshot]:
+    async def _snapshot(self) -> tuple[tuple[PodFacts, ...], NodeSnapshot]:
         """Return the node's Pods and their allocations. A partly unreadable list is marked incomplete."""
         pods, unreadable = await self._kubelet.pods()
         pods += await self._left_running({pod.uid for pod in pods})

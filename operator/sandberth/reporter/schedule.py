@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from sandberth.reporter.problemlog import ProblemLog
-from sandberth.reporter.settings import Phase
+from sandberth.reporter.settings import ReportPhase
 
 LOG = logging.getLogger(__name__)
 Tick = Callable[[frozenset[int] | None], Awaitable[None]]
@@ -34,13 +34,13 @@ class Schedule:
     def __init__(
         self,
         interval_seconds: float,
-        phase: Phase = Phase.SYNC,
+        phase: ReportPhase = ReportPhase.SYNC,
         clock: Callable[[], float] = time.monotonic,
         *,
         early_seconds: float = 0.0,
     ) -> None:
         most = min(_MAX_SLOTS, int(interval_seconds / _MIN_SLOT_SECONDS))
-        self.slots = max(1, most) if phase is Phase.STAGGERED else 1
+        self.slots = max(1, most) if phase is ReportPhase.STAGGERED else 1
         self._slot_seconds = interval_seconds / self.slots
         self._clock = clock
         self._early_seconds = early_seconds

@@ -15,7 +15,7 @@ class UsageSource(StrEnum):
     NONE = "none"
 
 
-class Phase(StrEnum):
+class ReportPhase(StrEnum):
     """The timing of reports across nodes."""
 
     SYNC = "sync"  # All nodes report at the same moment.
@@ -28,7 +28,7 @@ class ReporterSettings:
 
     interval_seconds: float = 20.0
     usage: UsageSource = UsageSource.METRICS
-    phase: Phase = Phase.SYNC
+    phase: ReportPhase = ReportPhase.SYNC
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ MAX_LINE_LENGTH = 128
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class NodeSnapshot:
     """A node's resource totals and its list of Sandboxes, taken at the same instant.
 
     If `complete`, `allocated` minus the listed Sandboxes is what other Pods hold. A list that is too long is
@@ -33,7 +33,7 @@ class Snapshot:
     complete: bool
 
 
-def take_snapshot(pods: Iterable[PodFacts]) -> Snapshot:
+def take_snapshot(pods: Iterable[PodFacts]) -> NodeSnapshot:
     """Return the allocations of one node's pods. Ended pods do not count."""
     allocated_cpu = allocated_memory = requested_cpu = requested_memory = count = 0
     lines: dict[str, str] = {}  # Maps the attempt ID of each Sandbox Pod to the Pod's entry in the node report.
@@ -51,7 +51,7 @@ def take_snapshot(pods: Iterable[PodFacts]) -> Snapshot:
             size = requested.size
         allocated_cpu += size.cpu_millicores
         allocated_memory += size.memory_bytes
-    return Snapshot(
+    return NodeSnapshot(
         allocated=Resources(allocated_cpu, allocated_memory),
         requested=Resources(requested_cpu, requested_memory),
         pods=count,
@@ -85,7 +85,7 @@ def usage_by_attempt(pods: Iterable[PodFacts], by_pod: Mapping[str, int]) -> dic
 
 
 def report_body(
-    snapshot: Snapshot, node_uid: str, allocatable: Resources, used: Resources | None, *, interval_seconds: float
+    snapshot: NodeSnapshot, node_uid: str, allocatable: Resources, used: Resources | None, *, interval_seconds: float
 ) -> dict[str, Any]:
     """Return `status.report` without its epoch and sequence number. `used` is None if the node's usage is unknown."""
     report: dict[str, Any] = {

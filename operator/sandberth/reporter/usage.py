@@ -11,7 +11,7 @@ from sandberth.core.resources import Resources
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import path_of
-from sandberth.kube.resources.podmodel import Metadata
+from sandberth.kube.resources.podmodel import PodMetadata
 from sandberth.reporter.problemlog import ProblemLog
 
 LOG = logging.getLogger(__name__)
@@ -19,7 +19,7 @@ NODE_METRICS_PATH = path_of("metrics.k8s.io", "v1beta1", "nodes")
 
 
 class _NodeMetrics(msgspec.Struct):
-    metadata: Metadata
+    metadata: PodMetadata
     usage: dict[str, str]
 
 

@@ -52,7 +52,7 @@ class ReportApi:
             raise
 
 
-class Outcome(StrEnum):
+class WriteOutcome(StrEnum):
     WRITTEN = "written"
     # The report was not written, because another reporter has taken over the node.
     SUPERSEDED = "superseded"
@@ -60,7 +60,7 @@ class Outcome(StrEnum):
 
 
 @dataclass(slots=True)
-class History:
+class ReportCounter:
     """The epoch and sequence number that this reporter uses for one NodeCapacity. Epoch 0 means none is claimed."""
 
     epoch: int = 0
@@ -78,7 +78,7 @@ class Writer:
     def __init__(self, api: ReportApi, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._api = api
-        self._histories: dict[str, History] = {}  # What this reporter has written to each NodeCapacity, by UID.
+        self._histories: dict[str, ReportCounter] = {}  # What this reporter has written to each NodeCapacity, by UID.
 
     def knows(self, uid: str) -> bool:
         """Return whether this writer has ever tried to report to the NodeCapacity with this UID."""
@@ -103,19 +103,19 @@ class Writer:
         """Forget the epoch and sequence number of a deleted NodeCapacity."""
         self._histories.pop(uid, None)
 
-    async def write(self, seen: Capacity, build: BuildReport) -> Outcome:
+    async def write(self, seen: Capacity, build: BuildReport) -> WriteOutcome:
         """Write one report to a NodeCapacity.
 
         Raises ApiError or Unreachable on failure. The next call continues the history.
         """
-        history = self._histories.setdefault(seen.uid, History())
+        history = self._histories.setdefault(seen.uid, ReportCounter())
         history.highest = max(history.highest, seen.epoch)
         current: Capacity | None = seen
         for attempt in range(1, _ATTEMPTS + 1):
             if current is None or current.uid != seen.uid:
-                return Outcome.GONE
+                return WriteOutcome.GONE
             if history.other is not None or self._is_overtaken(history, current):
-                return Outcome.SUPERSEDED
+                return WriteOutcome.SUPERSEDED
             try:
                 if history.epoch:
                     await self._continue(history, current, build)
@@ -123,7 +123,7 @@ class Writer:
                     await self._begin(history, current, build)
             except ApiError as error:
                 if error.not_found:
-                    return Outcome.GONE
+                    return WriteOutcome.GONE
                 # The JSON patch in `_continue` tests that no other reporter has taken over the node, and a failed test
                 # returns 422. An invalid report also returns 422, so read the NodeCapacity to tell the two apart.
                 is_test = bool(history.epoch) and error.status == 422
@@ -133,10 +133,10 @@ class Writer:
                 if is_test and current is not None and current.uid == seen.uid and not self._is_lost(history, current):
                     raise
             else:
-                return Outcome.WRITTEN
+                return WriteOutcome.WRITTEN
         raise AssertionError("the last attempt returns or raises")
 
-    async def _begin(self, history: History, current: Capacity, build: BuildReport) -> None:
+    async def _begin(self, history: ReportCounter, current: Capacity, build: BuildReport) -> None:
         """Write the first report, which claims the next epoch for this reporter."""
         epoch = max(history.highest, current.epoch) + 1
         report = {**dict.fromkeys(_OPTIONAL), **build(), "epoch": epoch, "sequence": 1}
@@ -145,7 +145,7 @@ class Writer:
         history.epoch = history.highest = epoch
         history.sequence = 1
 
-    async def _continue(self, history: History, current: Capacity, build: BuildReport) -> None:
+    async def _continue(self, history: ReportCounter, current: Capacity, build: BuildReport) -> None:
         """Write the next report of this reporter's epoch. A sequence number is never reused, even after an error."""
         history.sequence += 1
         tests = (("/metadata/uid", current.uid), ("/status/report/epoch", history.epoch))
@@ -155,7 +155,7 @@ class Writer:
             current.name, [*patch, {"op": "replace", "path": "/status/report", "value": report}], JSON_PATCH
         )
 
-    def _is_overtaken(self, history: History, current: Capacity) -> bool:
+    def _is_overtaken(self, history: ReportCounter, current: Capacity) -> bool:
         if not history.epoch or current.epoch <= history.epoch:
             return False
         history.other = (current.epoch, current.sequence)
@@ -168,7 +168,7 @@ class Writer:
         )
         return True
 
-    def _is_lost(self, history: History, current: Capacity) -> bool:
+    def _is_lost(self, history: ReportCounter, current: Capacity) -> bool:
         """Return whether the NodeCapacity no longer holds this reporter's epoch (the number of its series of reports).
 
         If the stored epoch is lower, `history` is reset, so that the next report starts a new epoch.

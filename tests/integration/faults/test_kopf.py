@@ -10,7 +10,7 @@ import pytest
 
 from sandberth.control.cache import kopfrunner
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.kopfsession import Watches, session_for
+from sandberth.control.cache.kopfsession import KopfRequests, session_for
 from sandberth.control.cache.stores import Stores
 from sandberth.control.nodes.controller import NodeController
 from sandberth.control.sandboxes.controller import SandboxController
@@ -89,7 +89,7 @@ async def test_resync_hears_of_a_list_by_kopf_once_and_only_after_its_last_page(
     listed = []
     async with (
         scripted_server() as server,
-        session_for(server.access, server.access.login(), Watches(listed.append, {})) as session,
+        session_for(server.access, server.access.login(), KopfRequests(listed.append, {})) as session,
     ):
         server.answer({}).answer({}).watch().watch()
         heard = []

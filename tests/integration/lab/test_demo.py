@@ -13,10 +13,10 @@ import pytest
 from sandberth.lab.cluster import processes, services
 from sandberth.lab.cluster.display import QuietDisplay
 from sandberth.lab.cluster.local import LocalCluster
-from sandberth.lab.demo.parameters import Parameters
+from sandberth.lab.demo.parameters import DemoParameters
 from sandberth.lab.demo.results import results
 from sandberth.lab.demo.runner import run_bursts
-from sandberth.lab.demo.statistics import Outcome
+from sandberth.lab.demo.statistics import BurstResult
 from tests.integration.support.applying import a_sandbox, an_image_spec
 from tests.integration.support.harness import wait_for
 
@@ -98,8 +98,8 @@ def test_demo_passes_its_checks_although_the_machine_cannot_keep_up_and_removes_
     # By the clock, the nodes would report many times during each burst instead of once.
     pace = {"rate": 1000, "interval_seconds": 0.18}
     # With fewer Sandboxes, bad luck alone would now and then exceed the limits.
-    parameters = Parameters(count=200, nodes=4, foreign_millicores=1000, cluster=spare_name, **pace)
-    shown: list[Outcome] = []
+    parameters = DemoParameters(count=200, nodes=4, foreign_millicores=1000, cluster=spare_name, **pace)
+    shown: list[BurstResult] = []
 
     outcomes, wrong = run_bursts(parameters, QuietDisplay(), shown.append)
 
@@ -117,7 +117,7 @@ def test_demo_passes_its_checks_although_the_machine_cannot_keep_up_and_removes_
 
 
 def test_demo_cluster_kept_after_the_run_exports_cpu_usage_for_every_node(spare_name: str) -> None:
-    parameters = Parameters(
+    parameters = DemoParameters(
         count=10,
         rate=10,
         nodes=2,
@@ -138,7 +138,7 @@ def test_demo_cluster_kept_after_the_run_exports_cpu_usage_for_every_node(spare_
 
 @pytest.mark.soak
 def test_failed_demo_removes_its_cluster_and_keeps_the_logs(spare_name: str) -> None:
-    parameters = Parameters(count=1, nodes=1, settings=("no such setting",), cluster=spare_name)
+    parameters = DemoParameters(count=1, nodes=1, settings=("no such setting",), cluster=spare_name)
 
     with pytest.raises(KeyError):
         run_bursts(parameters, QuietDisplay(), lambda _outcome: None)

@@ -8,7 +8,7 @@ from random import Random
 
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
-from sandberth.lab.burst.resources import PODS, SANDBOXES, Body, Resource, pod, sandbox
+from sandberth.lab.burst.resources import PODS, SANDBOXES, ApiResource, Body, pod, sandbox
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.statistics import percentile
 from tests.integration.support.sandboxes import simulate
@@ -48,7 +48,7 @@ class Workload:
     """Jobs that run in one fleet, either as Sandboxes or as plain Pods."""
 
     jobs: Sequence[Job]
-    resource: Resource
+    resource: ApiResource
     fleet: Fleet
     sent_at: dict[str, float] = field(default_factory=dict)
 

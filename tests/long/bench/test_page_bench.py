@@ -8,7 +8,7 @@ import pytest
 
 from sandberth.control.dashboard.history import MAX_SAMPLES as POINTS
 from sandberth.control.dashboard.history import shares_of, spread_of
-from sandberth.control.dashboard.pagedata import Process, Queues, snapshot
+from sandberth.control.dashboard.pagedata import Queues, ServingProcess, snapshot
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.telemetry.decisions import MAX_ENTRIES, DecisionLog
 from sandberth.core.placement.fleet import Fleet
@@ -52,7 +52,7 @@ def decisions() -> DecisionLog:
 
 
 def composer(fleet: Fleet, decisions: DecisionLog, rows: Rows) -> Callable[[], bytes]:
-    process = Process("1.0.0", "0" * 32, "leading", "sandberth-operator-0_0", 1)
+    process = ServingProcess("1.0.0", "0" * 32, "leading", "sandberth-operator-0_0", 1)
 
     def compose() -> bytes:
         moment: dict[str, Any] = snapshot(

@@ -31,8 +31,8 @@ from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.paths import namespace_path, pod_path
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.namespaces import empty, prepare
-from sandberth.lab.bench.parameters import Parameters
-from sandberth.lab.bench.pools import Pool
+from sandberth.lab.bench.parameters import BenchParameters
+from sandberth.lab.bench.pools import BenchPool
 from sandberth.lab.bench.target import Target, with_sandbox_pool
 from sandberth.lab.burst.burst import Burst
 from sandberth.lab.burst.milestones import Milestones
@@ -141,9 +141,9 @@ class Starts:
                 tasks.append(group.create_task(self._run_to_end(burst)))
         return [task.result() for task in tasks]
 
-    def _pool(self, target: Target, size: int) -> Pool:
-        asked = Parameters(namespace=self._namespace, cpu=(_CPU,), pool=size, deadline_seconds=self._seconds)
-        return Pool(self._client, target, asked, self._watches)
+    def _pool(self, target: Target, size: int) -> BenchPool:
+        asked = BenchParameters(namespace=self._namespace, cpu=(_CPU,), pool=size, deadline_seconds=self._seconds)
+        return BenchPool(self._client, target, asked, self._watches)
 
     def _burst(self, target: Target) -> Burst:
         manifest = partial(target.body, self._namespace, cpu=_CPU)

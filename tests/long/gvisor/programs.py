@@ -1,7 +1,7 @@
 """Builds gVisor, and a containerd that can run it, from their Go modules into the user's cache.
 
-Each is built in its own module, whose go.sum pins its dependencies. `python -m tests.long.gvisor.programs` builds gVisor,
-and with `--check` only tells whether the Go for it is installed.
+Each is built in its own module, whose go.sum pins its dependencies. `python -m tests.long.gvisor.programs` builds
+gVisor, and with `--check` only tells whether the Go for it is installed.
 """
 
 import hashlib

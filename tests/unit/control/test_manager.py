@@ -16,7 +16,7 @@ from sandberth.control.settings import Settings
 from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.store import Key
-from sandberth.kube.resources.nodes import Metadata, NodeObject
+from sandberth.kube.resources.nodes import NodeMetadata, NodeObject
 from tests.support.scripted_server import ScriptedServer, document, scripted_server, status
 
 
@@ -276,7 +276,7 @@ async def test_hanging_event_request_does_not_delay_node_status_writes(
     about = InvolvedObject("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.record(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
 
-    state.stores.nodes.observe(NodeObject(Metadata("node-a", "uid-a", "1")))
+    state.stores.nodes.observe(NodeObject(NodeMetadata("node-a", "uid-a", "1")))
 
     working = begin_work(operator)
     async with asyncio.timeout(60):
@@ -289,7 +289,7 @@ async def test_hanging_event_request_does_not_delay_node_status_writes(
 async def test_standby_replica_removes_deleted_nodes_from_its_memory(operator: Operator) -> None:
     nodes = operator.state.stores.nodes
     for number in range(3):
-        node = NodeObject(Metadata(f"node-{number}", f"uid-{number}", str(number + 1)))
+        node = NodeObject(NodeMetadata(f"node-{number}", f"uid-{number}", str(number + 1)))
         nodes.observe(node)
         nodes.observe(node, deleted=True)
 

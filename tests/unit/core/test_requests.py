@@ -3,7 +3,7 @@
 import pytest
 
 from sandberth.core.quantity import QuantityError
-from sandberth.core.requests import Amounts, Container, PodShape, Port, effective_requests
+from sandberth.core.requests import Amounts, ContainerResources, PodShape, RequestedPort, effective_requests
 from sandberth.core.resources import ZERO, Requests, Resources
 
 
@@ -11,13 +11,13 @@ def amounts(cpu: str = "0", memory: str = "0", **more: str) -> Amounts:
     return {"cpu": cpu, "memory": memory, **more}
 
 
-def cpu_of(*containers: Container, init: list[Container] | None = None) -> int:
+def cpu_of(*containers: ContainerResources, init: list[ContainerResources] | None = None) -> int:
     shape = PodShape(containers=containers, init_containers=init or [])
     return effective_requests(shape).cpu_millicores
 
 
 def test_containers_run_together_so_their_requests_add_up() -> None:
-    shape = PodShape([Container(amounts("250m", "64Mi")), Container(amounts("500m", "128Mi"))])
+    shape = PodShape([ContainerResources(amounts("250m", "64Mi")), ContainerResources(amounts("500m", "128Mi"))])
 
     found = effective_requests(shape)
 
@@ -26,81 +26,85 @@ def test_containers_run_together_so_their_requests_add_up() -> None:
 
 
 def test_pod_without_resource_requests_has_an_effective_request_of_zero() -> None:
-    assert effective_requests(PodShape([Container()])).size == ZERO
+    assert effective_requests(PodShape([ContainerResources()])).size == ZERO
 
 
 def test_container_resource_limit_counts_as_its_request_only_if_no_request_is_set() -> None:
-    shape = PodShape([Container(requests={"cpu": "100m"}, limits=amounts("1", "1Gi"))])
+    shape = PodShape([ContainerResources(requests={"cpu": "100m"}, limits=amounts("1", "1Gi"))])
 
     assert effective_requests(shape).size == Resources(100, 2**30)
 
 
 def test_init_containers_run_one_by_one_so_the_largest_counts() -> None:
-    init = [Container(amounts("2")), Container(amounts("3"))]
+    init = [ContainerResources(amounts("2")), ContainerResources(amounts("3"))]
 
-    assert cpu_of(Container(amounts("1")), init=init) == 3000
-    assert cpu_of(Container(amounts("4")), init=init) == 4000
+    assert cpu_of(ContainerResources(amounts("1")), init=init) == 3000
+    assert cpu_of(ContainerResources(amounts("4")), init=init) == 4000
 
 
 def test_largest_init_container_is_determined_separately_for_each_resource() -> None:
-    shape = PodShape([Container(amounts("2", "1Gi"))], init_containers=[Container(amounts("1", "4Gi"))])
+    shape = PodShape(
+        [ContainerResources(amounts("2", "1Gi"))], init_containers=[ContainerResources(amounts("1", "4Gi"))]
+    )
 
     assert effective_requests(shape).size == Resources(2000, 4 * 2**30)
 
 
 def test_sidecar_requests_are_added_to_those_of_the_containers() -> None:
-    sidecar = Container(amounts("500m"), is_sidecar=True)
+    sidecar = ContainerResources(amounts("500m"), is_sidecar=True)
 
-    assert cpu_of(Container(amounts("1")), init=[sidecar]) == 1500
+    assert cpu_of(ContainerResources(amounts("1")), init=[sidecar]) == 1500
 
 
 def test_sidecar_request_is_added_only_to_the_init_containers_that_start_after_it() -> None:
-    init = Container(amounts("2"))
-    sidecar = Container(amounts("500m"), is_sidecar=True)
+    init = ContainerResources(amounts("2"))
+    sidecar = ContainerResources(amounts("500m"), is_sidecar=True)
 
-    assert cpu_of(Container(amounts("1")), init=[sidecar, init]) == 2500
-    assert cpu_of(Container(amounts("1")), init=[init, sidecar]) == 2000
+    assert cpu_of(ContainerResources(amounts("1")), init=[sidecar, init]) == 2500
+    assert cpu_of(ContainerResources(amounts("1")), init=[init, sidecar]) == 2000
 
 
 def test_effective_request_of_a_pod_covers_each_init_container_plus_the_sidecars_started_before_it() -> None:
     init = [
-        Container(amounts("5")),  # This init container runs alone and needs 5 CPUs.
-        Container(amounts("1"), is_sidecar=True),
-        Container(amounts("3")),  # This init container and the sidecar started before it need 3 + 1 = 4 CPUs.
-        Container(amounts("2"), is_sidecar=True),
-        Container(amounts("4")),  # This init container and the two sidecars started before it need 4 + 1 + 2 = 7 CPUs.
+        ContainerResources(amounts("5")),  # This init container runs alone and needs 5 CPUs.
+        ContainerResources(amounts("1"), is_sidecar=True),
+        ContainerResources(amounts("3")),  # This init container and the sidecar started before it need 3 + 1 = 4 CPUs.
+        ContainerResources(amounts("2"), is_sidecar=True),
+        ContainerResources(
+            amounts("4")
+        ),  # This init container and the two sidecars started before it need 4 + 1 + 2 = 7 CPUs.
     ]
 
-    assert cpu_of(Container(amounts("1")), init=init) == 7000
-    assert cpu_of(Container(amounts("6")), init=init) == 9000
+    assert cpu_of(ContainerResources(amounts("1")), init=init) == 7000
+    assert cpu_of(ContainerResources(amounts("6")), init=init) == 9000
 
 
 def test_pod_overhead_is_added_to_the_effective_requests() -> None:
-    shape = PodShape([Container(amounts("1", "1Gi"))], overhead=amounts("250m", "120Mi"))
+    shape = PodShape([ContainerResources(amounts("1", "1Gi"))], overhead=amounts("250m", "120Mi"))
 
     assert effective_requests(shape).size == Resources(1250, 2**30 + 120 * 2**20)
 
 
 def test_pod_level_requests_replace_the_sum_of_container_requests_and_overhead_is_added() -> None:
-    shape = PodShape([Container(amounts("1", "1Gi"))], requests={"cpu": "3"}, overhead=amounts("1"))
+    shape = PodShape([ContainerResources(amounts("1", "1Gi"))], requests={"cpu": "3"}, overhead=amounts("1"))
 
     assert effective_requests(shape).size == Resources(4000, 2**30)
 
 
 def test_pod_level_request_for_a_gpu_does_not_override_the_container_requests() -> None:
-    shape = PodShape([Container({"example.com/gpu": "1"})], requests={"example.com/gpu": "5", "cpu": "1"})
+    shape = PodShape([ContainerResources({"example.com/gpu": "1"})], requests={"example.com/gpu": "5", "cpu": "1"})
 
     assert effective_requests(shape).extended == (("example.com/gpu", 1),)
 
 
 def test_pod_level_limit_counts_as_the_request_only_if_no_container_requests_the_resource() -> None:
-    shape = PodShape([Container({"cpu": "1"})], limits=amounts("4", "2Gi"))
+    shape = PodShape([ContainerResources({"cpu": "1"})], limits=amounts("4", "2Gi"))
 
     assert effective_requests(shape).size == Resources(1000, 2 * 2**30)
 
 
 def test_pod_level_huge_pages_limit_counts_as_the_request_even_if_containers_request_less() -> None:
-    shape = PodShape([Container({"hugepages-2Mi": "2Mi"})], limits={"hugepages-2Mi": "8Mi"})
+    shape = PodShape([ContainerResources({"hugepages-2Mi": "2Mi"})], limits={"hugepages-2Mi": "8Mi"})
 
     assert effective_requests(shape).extended == (("hugepages-2Mi", 8 * 2**20),)
 
@@ -117,13 +121,13 @@ def test_pod_level_huge_pages_limit_counts_as_the_request_even_if_containers_req
 def test_resized_container_counts_with_the_largest_of_desired_allocated_and_actual_requests(
     wanted: str, allocated: str, actual: str, counted: int
 ) -> None:
-    container = Container({"cpu": wanted}, allocated={"cpu": allocated}, actual={"cpu": actual})
+    container = ContainerResources({"cpu": wanted}, allocated={"cpu": allocated}, actual={"cpu": actual})
 
     assert cpu_of(container) == counted
 
 
 def test_infeasible_container_resize_does_not_change_the_effective_requests() -> None:
-    container = Container({"cpu": "64"}, allocated={"cpu": "1"}, actual={"cpu": "2"})
+    container = ContainerResources({"cpu": "64"}, allocated={"cpu": "1"}, actual={"cpu": "2"})
 
     assert effective_requests(PodShape([container], resize_is_infeasible=True)).cpu_millicores == 2000
 
@@ -132,7 +136,9 @@ def test_infeasible_container_resize_does_not_change_the_effective_requests() ->
 def test_effective_request_during_a_pod_resize_is_the_largest_pod_level_request_in_spec_and_status(
     wanted, allocated, actual
 ) -> None:
-    shape = PodShape([Container()], requests={"cpu": wanted}, allocated={"cpu": allocated}, actual={"cpu": actual})
+    shape = PodShape(
+        [ContainerResources()], requests={"cpu": wanted}, allocated={"cpu": allocated}, actual={"cpu": actual}
+    )
 
     assert effective_requests(shape).cpu_millicores == 3000
 
@@ -140,8 +146,8 @@ def test_effective_request_during_a_pod_resize_is_the_largest_pod_level_request_
 def test_extended_resources_are_sorted_by_name_and_omit_zero_amounts() -> None:
     shape = PodShape(
         [
-            Container({"example.com/b": "1", "example.com/a": 2, "example.com/none": "0"}),
-            Container({"example.com/b": "1", "ephemeral-storage": "1Gi"}),
+            ContainerResources({"example.com/b": "1", "example.com/a": 2, "example.com/none": "0"}),
+            ContainerResources({"example.com/b": "1", "ephemeral-storage": "1Gi"}),
         ]
     )
 
@@ -153,10 +159,10 @@ def test_extended_resources_are_sorted_by_name_and_omit_zero_amounts() -> None:
 
 def test_host_ports_come_from_containers_and_sidecars_but_not_init_containers() -> None:
     shape = PodShape(
-        [Container(ports=[Port(80, host_port=8080), Port(81)])],
+        [ContainerResources(ports=[RequestedPort(80, host_port=8080), RequestedPort(81)])],
         init_containers=[
-            Container(ports=[Port(82, host_port=8082)]),
-            Container(ports=[Port(83, 8083, "UDP", "10.0.0.1")], is_sidecar=True),
+            ContainerResources(ports=[RequestedPort(82, host_port=8082)]),
+            ContainerResources(ports=[RequestedPort(83, 8083, "UDP", "10.0.0.1")], is_sidecar=True),
         ],
     )
 
@@ -164,17 +170,19 @@ def test_host_ports_come_from_containers_and_sidecars_but_not_init_containers() 
 
 
 def test_every_container_port_of_a_host_network_pod_counts_as_a_host_port() -> None:
-    shape = PodShape([Container(ports=[Port(80), Port(81, 81, host_ip="0.0.0.0")])], host_network=True)
+    shape = PodShape(
+        [ContainerResources(ports=[RequestedPort(80), RequestedPort(81, 81, host_ip="0.0.0.0")])], host_network=True
+    )
 
     assert effective_requests(shape).host_ports == (("0.0.0.0", "TCP", 80), ("0.0.0.0", "TCP", 81))
 
 
 def test_pod_requests_can_be_compared_and_hashed() -> None:
-    shape = PodShape([Container(amounts("1"), ports=[Port(80, 80)])])
+    shape = PodShape([ContainerResources(amounts("1"), ports=[RequestedPort(80, 80)])])
 
     assert len({effective_requests(shape), effective_requests(shape)}) == 1
 
 
 def test_malformed_container_memory_request_raises_an_error_that_quotes_the_quantity() -> None:
     with pytest.raises(QuantityError, match="1GiB"):
-        effective_requests(PodShape([Container({"memory": "1GiB"})]))
+        effective_requests(PodShape([ContainerResources({"memory": "1GiB"})]))

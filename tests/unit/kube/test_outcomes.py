@@ -4,36 +4,36 @@ import pytest
 
 from sandberth.control.scheduling.binder import rejection_reason
 from sandberth.kube.api.errors import ApiError, Unreachable
-from sandberth.kube.api.retries import Outcome, outcome_of
+from sandberth.kube.api.retries import CreateOutcome, outcome_of
 from sandberth.kube.names import PlacedReason
 
 
 @pytest.mark.parametrize(
     ("status", "reason", "outcome"),
     [
-        (409, "AlreadyExists", Outcome.EXISTS),
-        (403, "Forbidden", Outcome.REJECTED),
-        (422, "Invalid", Outcome.REJECTED),
-        (400, "BadRequest", Outcome.REJECTED),
-        (404, "NotFound", Outcome.REJECTED),
-        (413, "RequestEntityTooLarge", Outcome.REJECTED),
-        (418, "", Outcome.REJECTED),  # An admission webhook may deny a request with any HTTP status code.
-        (409, "Conflict", Outcome.UNKNOWN),
-        (429, "TooManyRequests", Outcome.UNKNOWN),
-        (401, "Unauthorized", Outcome.UNKNOWN),
-        (500, "InternalError", Outcome.UNKNOWN),
-        (503, "", Outcome.UNKNOWN),
-        (504, "Timeout", Outcome.UNKNOWN),
+        (409, "AlreadyExists", CreateOutcome.EXISTS),
+        (403, "Forbidden", CreateOutcome.REJECTED),
+        (422, "Invalid", CreateOutcome.REJECTED),
+        (400, "BadRequest", CreateOutcome.REJECTED),
+        (404, "NotFound", CreateOutcome.REJECTED),
+        (413, "RequestEntityTooLarge", CreateOutcome.REJECTED),
+        (418, "", CreateOutcome.REJECTED),  # An admission webhook may deny a request with any HTTP status code.
+        (409, "Conflict", CreateOutcome.UNKNOWN),
+        (429, "TooManyRequests", CreateOutcome.UNKNOWN),
+        (401, "Unauthorized", CreateOutcome.UNKNOWN),
+        (500, "InternalError", CreateOutcome.UNKNOWN),
+        (503, "", CreateOutcome.UNKNOWN),
+        (504, "Timeout", CreateOutcome.UNKNOWN),
     ],
 )
 def test_error_from_creating_a_pod_is_classified_as_already_exists_refused_or_outcome_unknown(
-    status: int, reason: str, outcome: Outcome
+    status: int, reason: str, outcome: CreateOutcome
 ) -> None:
     assert outcome_of(ApiError(status, reason, "text")) is outcome
 
 
 def test_pod_create_without_a_response_has_an_unknown_outcome() -> None:
-    assert outcome_of(Unreachable("POST", "/api/v1/pods", TimeoutError())) is Outcome.UNKNOWN
+    assert outcome_of(Unreachable("POST", "/api/v1/pods", TimeoutError())) is CreateOutcome.UNKNOWN
 
 
 @pytest.mark.parametrize(
@@ -73,4 +73,4 @@ def test_placed_condition_of_a_sandbox_says_why_the_api_server_rejected_its_pod(
     ],
 )
 def test_create_that_admission_stops_is_rejected_whatever_its_code(status, message):
-    assert outcome_of(ApiError(status, "InternalError", message)) is Outcome.REJECTED
+    assert outcome_of(ApiError(status, "InternalError", message)) is CreateOutcome.REJECTED

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.core.nodes.constraints import Rejection, Requirement, Term, Toleration
+from sandberth.core.nodes.constraints import PodToleration, Rejection, Requirement, Term
 from sandberth.kube.resources.constraints import (
     RuntimeClass,
     _Scheduling,
@@ -62,8 +62,8 @@ def test_placement_constraints_of_a_pod_include_its_node_selector_tolerations_an
 
     assert constraints.node_selector == (("disk", "ssd"), ("zone", "b"))
     assert constraints.tolerations == (
-        Toleration(key="team", operator="Equal", value="a", effect="NoSchedule"),
-        Toleration(operator="Exists"),
+        PodToleration(key="team", operator="Equal", value="a", effect="NoSchedule"),
+        PodToleration(operator="Exists"),
     )
     assert constraints.architecture == "arm64"
 
@@ -116,7 +116,7 @@ def test_node_selector_and_tolerations_of_a_runtime_class_are_added_to_those_of_
     )
 
     assert constraints.node_selector == (("runtime", "kata"), ("zone", "a"))
-    assert constraints.tolerations == (Toleration(operator="Exists"), Toleration("kata", "Exists"))
+    assert constraints.tolerations == (PodToleration(operator="Exists"), PodToleration("kata", "Exists"))
     assert runtime_class.pod_overhead == {"cpu": "250m"}
 
 

@@ -13,7 +13,7 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import MERGE_PATCH, capacity_path, node_path, pod_path
 from sandberth.reporter.api_source import ApiReporter
-from sandberth.reporter.settings import Phase, ReporterSettings, UsageSource
+from sandberth.reporter.settings import ReporterSettings, ReportPhase, UsageSource
 from sandberth.reporter.usage import NODE_METRICS_PATH
 
 DEADLINE_SECONDS = 60.0
@@ -117,7 +117,10 @@ class ClusterFake(Client):
 
 @asynccontextmanager
 async def running(
-    cluster: ClusterFake, usage: UsageSource = UsageSource.NONE, interval: float = LONG, phase: Phase = Phase.SYNC
+    cluster: ClusterFake,
+    usage: UsageSource = UsageSource.NONE,
+    interval: float = LONG,
+    phase: ReportPhase = ReportPhase.SYNC,
 ) -> AsyncIterator[ApiReporter]:
     reporter = ApiReporter(cluster, ReporterSettings(interval, usage, phase))
     task = asyncio.create_task(reporter.run())
@@ -293,7 +296,7 @@ async def test_api_reporter_lists_node_metrics_once_per_interval_whether_or_not_
 
 
 async def test_api_reporter_reports_every_node_repeatedly_with_a_staggered_schedule(cluster: ClusterFake) -> None:
-    async with running(cluster, interval=0.2, phase=Phase.STAGGERED):
+    async with running(cluster, interval=0.2, phase=ReportPhase.STAGGERED):
         for node in ("node-1", "node-2"):
             await cluster.until_reported(node, 3)
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from sandberth.reporter.schedule import Schedule, slot_of
-from sandberth.reporter.settings import Phase
+from sandberth.reporter.settings import ReportPhase
 
 DEADLINE_SECONDS = 60.0
 # LONG_SECONDS is a report interval longer than any test, so the test must trigger every report after the first.
@@ -121,7 +121,7 @@ async def test_reporter_skips_the_reports_that_become_due_while_a_slow_report_is
 
 
 async def test_staggered_report_schedule_goes_through_its_time_slots_in_order() -> None:
-    schedule = Schedule(10.0, Phase.STAGGERED)
+    schedule = Schedule(10.0, ReportPhase.STAGGERED)
     ticks = Ticks()
 
     await while_running(schedule, ticks, ticks.until(4))
@@ -136,7 +136,7 @@ async def test_reporter_that_takes_nodes_in_turns_catches_up_on_the_turns_that_i
         if number == 2:
             await asyncio.sleep(0.35)
 
-    schedule = Schedule(10.0, Phase.STAGGERED)
+    schedule = Schedule(10.0, ReportPhase.STAGGERED)
     ticks = Ticks(be_slow_once)
 
     await while_running(schedule, ticks, ticks.until(3))
@@ -156,5 +156,5 @@ def test_nodes_are_spread_over_the_report_interval_in_fixed_time_slots() -> None
 
 def test_reports_are_spread_over_the_interval_only_if_staggering_is_on_and_never_if_the_interval_is_100_ms() -> None:
     assert Schedule(20).slots == 1
-    assert Schedule(20, Phase.STAGGERED).slots == 100
-    assert Schedule(0.1, Phase.STAGGERED).slots == 1
+    assert Schedule(20, ReportPhase.STAGGERED).slots == 100
+    assert Schedule(0.1, ReportPhase.STAGGERED).slots == 1

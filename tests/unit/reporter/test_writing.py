@@ -7,7 +7,7 @@ import pytest
 
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.reporter.capacity import Capacity, decode_capacity
-from sandberth.reporter.writing import Outcome, Writer
+from sandberth.reporter.writing import WriteOutcome, Writer
 from tests.unit.report_server import ReportServer
 
 
@@ -26,7 +26,7 @@ async def test_new_reporter_increments_the_restart_counter_once_and_numbers_its_
 
     outcomes = [await writer.write(server.capacity(), empty_report) for _ in range(3)]
 
-    assert outcomes == [Outcome.WRITTEN] * 3
+    assert outcomes == [WriteOutcome.WRITTEN] * 3
     assert server.accepted == [(5, 1), (5, 2), (5, 3)]
 
 
@@ -54,7 +54,7 @@ async def test_report_write_is_retried_if_the_cached_nodecapacity_is_stale() -> 
     server.version += 5
     server.report = {"epoch": 2, "sequence": 1}
 
-    assert await Writer(server).write(stale, empty_report) is Outcome.WRITTEN
+    assert await Writer(server).write(stale, empty_report) is WriteOutcome.WRITTEN
     assert server.accepted == [(3, 1)]
 
 
@@ -67,9 +67,9 @@ async def test_older_of_two_reporters_for_the_same_node_stops_writing() -> None:
 
     await younger.write(server.capacity(), empty_report)
 
-    assert await older.write(seen, empty_report) is Outcome.SUPERSEDED
+    assert await older.write(seen, empty_report) is WriteOutcome.SUPERSEDED
     assert older.is_superseded(server.capacity())
-    assert await younger.write(server.capacity(), empty_report) is Outcome.WRITTEN
+    assert await younger.write(server.capacity(), empty_report) is WriteOutcome.WRITTEN
     assert server.accepted == [(1, 1), (2, 1), (2, 2)]
 
 
@@ -78,7 +78,7 @@ async def test_reporter_sends_no_write_if_the_nodecapacity_holds_a_report_from_a
     writer = Writer(server)
     await writer.write(server.capacity(), empty_report)
 
-    assert await writer.write(replace_epoch(server.capacity(), 7), empty_report) is Outcome.SUPERSEDED
+    assert await writer.write(replace_epoch(server.capacity(), 7), empty_report) is WriteOutcome.SUPERSEDED
     assert server.sent == [(1, 1)]
 
 
@@ -102,9 +102,9 @@ async def test_reporter_rereads_a_recreated_nodecapacity_and_restarts_the_number
     await writer.write(seen, empty_report)
     server.replace_object("uid-2")
 
-    assert await writer.write(seen, empty_report) is Outcome.GONE
+    assert await writer.write(seen, empty_report) is WriteOutcome.GONE
     assert server.report is None
-    assert await writer.write(server.capacity(), empty_report) is Outcome.WRITTEN
+    assert await writer.write(server.capacity(), empty_report) is WriteOutcome.WRITTEN
     assert server.accepted[-1] == (1, 1)
 
 
@@ -117,7 +117,7 @@ async def test_reporter_displaced_by_a_newer_reporter_writes_again_once_the_node
 
     server.replace_object("uid-2")
 
-    assert await writer.write(server.capacity(), empty_report) is Outcome.WRITTEN
+    assert await writer.write(server.capacity(), empty_report) is WriteOutcome.WRITTEN
 
 
 async def test_reporter_increments_the_epoch_counter_of_its_reports_if_its_last_report_was_deleted() -> None:
@@ -129,7 +129,7 @@ async def test_reporter_increments_the_epoch_counter_of_its_reports_if_its_last_
     server.report = None
     server.version += 1
 
-    assert await writer.write(seen, empty_report) is Outcome.WRITTEN
+    assert await writer.write(seen, empty_report) is WriteOutcome.WRITTEN
     assert server.accepted == [(7, 1), (8, 1)]
 
 
@@ -169,7 +169,7 @@ async def test_report_rejected_as_invalid_does_not_change_the_epoch_counter_that
     with pytest.raises(ApiError):
         await writer.write(server.capacity(), empty_report)
 
-    assert await writer.write(server.capacity(), empty_report) is Outcome.WRITTEN
+    assert await writer.write(server.capacity(), empty_report) is WriteOutcome.WRITTEN
     assert server.accepted == [(1, 1), (1, 3)]
 
 
@@ -179,7 +179,7 @@ async def test_report_write_that_hits_a_conflict_is_retried_with_a_new_sequence_
     await writer.write(server.capacity(), empty_report)
     server.before.append(ApiError(409, "Conflict", "busy"))
 
-    assert await writer.write(server.capacity(), empty_report) is Outcome.WRITTEN
+    assert await writer.write(server.capacity(), empty_report) is WriteOutcome.WRITTEN
     assert server.accepted == [(1, 1), (1, 3)]
 
 
@@ -199,7 +199,7 @@ async def test_writing_a_report_to_a_deleted_nodecapacity_returns_the_outcome_go
     seen = server.capacity()
     server.is_there = False
 
-    assert await writer.write(seen, empty_report) is Outcome.GONE
+    assert await writer.write(seen, empty_report) is WriteOutcome.GONE
 
     writer.forget(seen.uid)
     assert not writer.knows(seen.uid)

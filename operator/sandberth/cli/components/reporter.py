@@ -10,10 +10,10 @@ from sandberth.cli.common.checking import checked_by
 from sandberth.cli.common.durations import duration_seconds
 from sandberth.cli.components.operator import KubeconfigOption, MetricsHost, MetricsPort
 from sandberth.core.resources import Resources
-from sandberth.reporter.settings import KubeletSettings, Phase, ReporterSettings, UsageSource
+from sandberth.reporter.settings import KubeletSettings, ReporterSettings, ReportPhase, UsageSource
 
 
-class Source(StrEnum):
+class ReportSource(StrEnum):
     API = "api"
     KUBELET = "kubelet"
 
@@ -24,12 +24,12 @@ _KUBELET = "With --source kubelet"
 def run_reporter(
     *,
     source: Annotated[
-        Source,
+        ReportSource,
         typer.Option(
             envvar="SANDBERTH_SOURCE",
             help="api: one process for all nodes; kubelet: one process on each node, from its own kubelet.",
         ),
-    ] = Source.API,
+    ] = ReportSource.API,
     interval: Annotated[
         str,
         typer.Option(
@@ -46,12 +46,12 @@ def run_reporter(
         ),
     ] = UsageSource.METRICS,
     phase: Annotated[
-        Phase,
+        ReportPhase,
         typer.Option(
             envvar="SANDBERTH_PHASE",
             help="With --source api: sync, all nodes at once; staggered, spread over the interval.",
         ),
-    ] = Phase.SYNC,
+    ] = ReportPhase.SYNC,
     kubeconfig: KubeconfigOption = None,
     metrics_port: MetricsPort = 8080,
     metrics_host: MetricsHost = "::",
@@ -131,7 +131,7 @@ def run_reporter(
     Example: sandberth reporter --source api --interval 20s --usage requests
     """
     seconds = duration_seconds(interval)
-    if source is Source.KUBELET:
+    if source is ReportSource.KUBELET:
         if not node_name:
             raise typer.BadParameter("--source kubelet needs --node-name")
         if kubelet_insecure_tls and kubelet_ca is not None:

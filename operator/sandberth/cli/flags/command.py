@@ -31,7 +31,7 @@ _COLUMNS = (
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Validate on the API server without changing anything.")]
 
 
-class Source(StrEnum):
+class ValueSource(StrEnum):
     DEFAULT = "default"
     INSTALLED = "installed"
     CONFIGMAP = "ConfigMap"
@@ -40,7 +40,7 @@ class Source(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class StoredFlags:
     """The flags ConfigMap, the backup of the installed values, and the values that replace invalid ones."""
 
     body: Mapping[str, Any] | None
@@ -132,7 +132,7 @@ def show_flags(
     print_answer(output, _COLUMNS, [_row(flag) for flag in flags], document, [flag["key"] for flag in flags])
 
 
-def described(state: State, reading: "Reading") -> list[dict[str, Any]]:
+def described(state: StoredFlags, reading: "Reading") -> list[dict[str, Any]]:
     """Return the value, default, source and meaning of every flag as a JSON object."""
     from sandberth.flags import Flags  # noqa: PLC0415
 
@@ -146,31 +146,31 @@ def described(state: State, reading: "Reading") -> list[dict[str, Any]]:
         source = _source_of(key, data, reading)
         flag: dict[str, Any] = {"key": key, "value": values[key], "default": defaults[key], "source": source.value}
         if problem := problems.get(key):
-            flag |= {"value": state.last_good.get(key), "source": Source.LAST_GOOD.value}
+            flag |= {"value": state.last_good.get(key), "source": ValueSource.LAST_GOOD.value}
             flag["problem"] = {"value": problem.value, "message": problem.message}
-        if source is Source.INACTIVE:
+        if source is ValueSource.INACTIVE:
             flag["reason"] = reading.flags.inactive()[key]
         flags.append({**flag, "meaning": definition.description})
     return flags
 
 
-def _source_of(key: str, data: Mapping[str, str], reading: "Reading") -> Source:
+def _source_of(key: str, data: Mapping[str, str], reading: "Reading") -> ValueSource:
     if key in reading.flags.inactive():
-        return Source.INACTIVE
+        return ValueSource.INACTIVE
     if key in data:
-        return Source.CONFIGMAP
-    return Source.INSTALLED if key in reading.installed else Source.DEFAULT
+        return ValueSource.CONFIGMAP
+    return ValueSource.INSTALLED if key in reading.installed else ValueSource.DEFAULT
 
 
 def _row(flag: Mapping[str, Any]) -> tuple[Cell, ...]:
     source = flag["source"]
-    style = {Source.CONFIGMAP: "bold", Source.LAST_GOOD: "red"}.get(Source(source), "")
+    style = {ValueSource.CONFIGMAP: "bold", ValueSource.LAST_GOOD: "red"}.get(ValueSource(source), "")
     value = None if flag["value"] is None else Styled(flag["value"], style)
     meaning = f"{flag['meaning']}; {flag['reason']}" if "reason" in flag else flag["meaning"]
     return flag["key"], value, flag["default"], Styled(source, style), meaning
 
 
-def _reading(state: State) -> "Reading":
+def _reading(state: StoredFlags) -> "Reading":
     from sandberth.flags import read_configmap  # noqa: PLC0415
 
     # The last good value of an invalid flag decides whether the flags that need it are active.
@@ -265,7 +265,7 @@ def _apply(
     _warn_about_chart_values(before, changes)
 
 
-def _warn_about_chart_values(before: State, changes: Mapping[str, str | None]) -> None:
+def _warn_about_chart_values(before: StoredFlags, changes: Mapping[str, str | None]) -> None:
     from sandberth.kube.resources.helmrelease import keys_set_by_helm  # noqa: PLC0415
 
     if before.body is None:
@@ -279,7 +279,7 @@ def _warn_about_chart_values(before: State, changes: Mapping[str, str | None]) -
         typer.echo(f"sandberth: warning: {message}", err=True)
 
 
-def _annotation_changes(state: State, changes: Mapping[str, str | None]) -> dict[str, str]:
+def _annotation_changes(state: StoredFlags, changes: Mapping[str, str | None]) -> dict[str, str]:
     """Return the annotations to write, because unsetting a flag also undoes an edit of its installed value."""
     from sandberth.kube.resources.flagedits import restored_annotation  # noqa: PLC0415
 
@@ -287,7 +287,7 @@ def _annotation_changes(state: State, changes: Mapping[str, str | None]) -> dict
     return restored_annotation(state.body, state.backup_lines, unset)
 
 
-def _reported_value(key: str, state: State) -> str:
+def _reported_value(key: str, state: StoredFlags) -> str:
     if key in state.data:
         return state.data[key]
     reading = _reading(state)
@@ -297,7 +297,7 @@ def _reported_value(key: str, state: State) -> str:
 
 async def _write_changes(
     client: "Client", namespace: str, changes: Mapping[str, str | None], *, dry_run: bool
-) -> State:
+) -> StoredFlags:
     """Apply changes to the flags ConfigMap, creating it if needed. Return the state before the change."""
     from sandberth.kube.api.errors import ApiError  # noqa: PLC0415
     from sandberth.kube.api.paths import configmap_path  # noqa: PLC0415
@@ -353,7 +353,7 @@ async def _leave_annotation_to_helm(client: "Client", flags: Mapping[str, Any], 
     await client.patch(path, {"metadata": {"annotations": {INSTALLED_ANNOTATION: None}}})
 
 
-async def _state(client: "Client", namespace: str) -> State:
+async def _state(client: "Client", namespace: str) -> StoredFlags:
     """Read the flags, with warnings about their ConfigMap."""
     from sandberth.cli.doctor.checks.reading import read_stray_flags  # noqa: PLC0415
     from sandberth.cli.doctor.checks.settings import edited_defaults, lost_annotation, stray_flags  # noqa: PLC0415
@@ -365,7 +365,7 @@ async def _state(client: "Client", namespace: str) -> State:
     return replace(state, warnings=tuple(f"{each.message}; {each.fix}" for each in warnings))
 
 
-async def _read_configmaps(client: "Client", namespace: str) -> State:
+async def _read_configmaps(client: "Client", namespace: str) -> StoredFlags:
     from sandberth.cli.flags.lastgood import read_last_good  # noqa: PLC0415
     from sandberth.kube.api.errors import ApiError  # noqa: PLC0415
     from sandberth.kube.api.installedflags import read_backup  # noqa: PLC0415
@@ -377,7 +377,7 @@ async def _read_configmaps(client: "Client", namespace: str) -> State:
         if not error.is_absence:
             raise
         body = None
-    state = State(body, await read_backup(client, namespace))
+    state = StoredFlags(body, await read_backup(client, namespace))
     if state.body is not None and (problems := _reading(state).problems):
         state = replace(state, last_good=await read_last_good(client, state.body, problems))
     return state

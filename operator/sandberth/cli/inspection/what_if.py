@@ -18,7 +18,7 @@ from sandberth.kube import names
 
 if TYPE_CHECKING:
     from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
-    from sandberth.cli.inspection.analysis.estimate import Estimate
+    from sandberth.cli.inspection.analysis.estimate import WhatIfResult
     from sandberth.cli.inspection.analysis.obstacles import Obstacle
     from sandberth.cli.inspection.analysis.warmstarts import Starts
     from sandberth.core.placement.parameters import Parameters
@@ -87,7 +87,7 @@ def show_forecast(
         tolerations=tolerations_of(tolerations),
     )
 
-    async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Estimate]":
+    async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, WhatIfResult]":
         from sandberth.cli.inspection.analysis.estimate import estimate  # noqa: PLC0415 - Import late to keep --help fast.
         from sandberth.kube.manifest import InvalidManifest, check_with_server  # noqa: PLC0415
 
@@ -152,7 +152,7 @@ def _requested_sandbox(
         raise typer.BadParameter(f"--filename: {error}") from error
 
 
-def _print(answer: "Estimate", snapshot: "ClusterSnapshot", *, wide: bool) -> None:
+def _print(answer: "WhatIfResult", snapshot: "ClusterSnapshot", *, wide: bool) -> None:
     from sandberth.core.histogram import bar_length  # noqa: PLC0415
 
     found = answer.forecast
@@ -207,7 +207,7 @@ def example(obstacle: "Obstacle") -> str:
     return obstacle.lacking_rounded or ", ".join(obstacle.nodes)
 
 
-def _headline(answer: "Estimate", parameters: "Parameters") -> str:
+def _headline(answer: "WhatIfResult", parameters: "Parameters") -> str:
 
     nominal = answer.requirements.nominal
     limit = _memory_limit_bytes(answer)
@@ -221,7 +221,7 @@ def _headline(answer: "Estimate", parameters: "Parameters") -> str:
     )
 
 
-def _memory_limit_bytes(answer: "Estimate") -> int | None:
+def _memory_limit_bytes(answer: "WhatIfResult") -> int | None:
     """Return the memory that each Sandbox may use, if that is more than it requests."""
     requests = answer.requirements.requests
     # With `image`, the nominal size is the request without a RuntimeClass's overhead, which a program cannot use.
@@ -229,7 +229,7 @@ def _memory_limit_bytes(answer: "Estimate") -> int | None:
     return reserved.memory_bytes + requests.memory_burst_bytes if requests.memory_burst_bytes else None
 
 
-def _document(answer: "Estimate") -> dict[str, Any]:
+def _document(answer: "WhatIfResult") -> dict[str, Any]:
 
     found = answer.forecast
     nominal = answer.requirements.nominal

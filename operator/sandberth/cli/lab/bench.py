@@ -25,7 +25,7 @@ from sandberth.lab.bench.parameters import (
     SCORED_POD_TARGET,
     WARM_TARGET,
     Arrivals,
-    Parameters,
+    BenchParameters,
 )
 from sandberth.lab.burst.readiness import parse_readiness
 from sandberth.lab.sim.distributions import parse_times
@@ -33,7 +33,7 @@ from sandberth.lab.sim.distributions import parse_times
 if TYPE_CHECKING:
     from sandberth.lab.bench.summary import Run
 
-_DEFAULTS = Parameters()
+_DEFAULTS = BenchParameters()
 _RANGE = re.compile(r"([0-9]+(?:\.[0-9]+)?)-([0-9]+(?:\.[0-9]+)?)")
 # The namespace has at most 57 characters, because --probes uses a second one with the suffix "-probe".
 _NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,55}[a-z0-9])?")
@@ -239,7 +239,7 @@ def run_bench(
         raise typer.BadParameter("names no target", param_hint="'--compare'" if compare else "'--target'")
     if no_requests and not set(targets) <= {POD_TARGET, SCORED_POD_TARGET}:
         raise typer.BadParameter("--no-requests works only with the targets pod and scored-pod")
-    parameters = Parameters(
+    parameters = BenchParameters(
         targets=targets,
         count=count,
         rate=rate,
@@ -303,7 +303,7 @@ def run_bench(
         raise typer.Exit(1)
 
 
-def _check_pool_options(asked: Parameters) -> None:
+def _check_pool_options(asked: BenchParameters) -> None:
     is_warm = WARM_TARGET in asked.targets
     if asked.pool_file and set(asked.targets) <= {SANDBOX_TARGET, WARM_TARGET, POD_TARGET, SCORED_POD_TARGET}:
         raise typer.BadParameter("--pool-file requires a FILE as target")

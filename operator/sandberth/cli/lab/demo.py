@@ -12,12 +12,12 @@ from sandberth.cli.common.outcome import interruptible, one_line_errors, this_co
 from sandberth.cli.common.output import Column, print_table
 from sandberth.cli.lab.cluster import require_cluster_sources
 from sandberth.cli.lab.results import make_folder, picture_line
-from sandberth.lab.demo.parameters import SETTINGS, Parameters
+from sandberth.lab.demo.parameters import SETTINGS, DemoParameters
 
 if TYPE_CHECKING:
-    from sandberth.lab.demo.statistics import Outcome
+    from sandberth.lab.demo.statistics import BurstResult
 
-_DEFAULTS = Parameters()
+_DEFAULTS = DemoParameters()
 
 
 def _settings(value: str) -> str:
@@ -58,7 +58,7 @@ def run_demo(
     Example: sandberth demo --keep
     """
     require_cluster_sources()
-    parameters = Parameters(
+    parameters = DemoParameters(
         count=count,
         rate=rate,
         nodes=nodes,
@@ -77,9 +77,9 @@ def run_demo(
         # A busy API server breaks watches, and they recover by themselves.
         logging.getLogger("sandberth.kube.api.informer").setLevel(logging.ERROR)
         make_folder(output_dir)
-        shown: list[Outcome] = []
+        shown: list[BurstResult] = []
 
-        def show(outcome: "Outcome") -> None:
+        def show(outcome: "BurstResult") -> None:
             shown.append(outcome)
             _print_burst(outcome, max(count for each in shown for count in each.counts))
 
@@ -96,7 +96,7 @@ def run_demo(
         raise typer.Exit(1)
 
 
-def _print_burst(outcome: "Outcome", most: int) -> None:
+def _print_burst(outcome: "BurstResult", most: int) -> None:
     from sandberth.core.histogram import histogram  # noqa: PLC0415
 
     values = outcome.as_json()
@@ -108,7 +108,7 @@ def _print_burst(outcome: "Outcome", most: int) -> None:
     )
 
 
-def _print_summary(outcomes: "list[Outcome]") -> None:
+def _print_summary(outcomes: "list[BurstResult]") -> None:
     headings = ("CV OF COUNTS", "CV OF ALLOCATED", "MAX", "MIN", "RUNNING", "SECONDS")
     rows = []
     for each in outcomes:

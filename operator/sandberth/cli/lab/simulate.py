@@ -19,12 +19,12 @@ from sandberth.lab.bench.parameters import Arrivals
 from sandberth.lab.sim import options
 from sandberth.lab.sim.distributions import parse_times
 from sandberth.lab.sim.traces import CPU_FIELD, MAX_FILE_MIB, read_traces
-from sandberth.reporter.settings import Phase
+from sandberth.reporter.settings import ReportPhase
 
 if TYPE_CHECKING:
     from rich.table import Table
 
-    from sandberth.lab.sim.settings import Settings
+    from sandberth.lab.sim.settings import SimulationSettings
 
 _WORK = "Workload"
 _NODES = "Nodes and reports"
@@ -114,7 +114,7 @@ def simulate(
         str | None, _option(_NODES, "Time between two reports of a node, or none. (article: 20)")
     ] = None,
     heartbeat_phase: Annotated[
-        Phase | None, _option(_NODES, "Whether all nodes report at once. (article: sync)")
+        ReportPhase | None, _option(_NODES, "Whether all nodes report at once. (article: sync)")
     ] = None,
     report_loss: Annotated[float | None, _option(_NODES, "Share of the reports that are lost.", min=0, max=1)] = None,
     report_delay: Annotated[str | None, _option(_NODES, "Time from a snapshot to its arrival. (article: 0)")] = None,
@@ -461,7 +461,7 @@ def _print_table(table: "Table", legend: str) -> None:
     typer.echo(f"\n{legend}")
 
 
-def _check_images(settings: "Settings", changes: dict[str, Any]) -> None:
+def _check_images(settings: "SimulationSettings", changes: dict[str, Any]) -> None:
     """Reject image options without images, and settings that the simulator cannot combine with images."""
     if settings.images:
         conflicts = {

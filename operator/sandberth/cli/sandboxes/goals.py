@@ -18,14 +18,14 @@ class Goal(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class WaitResult:
     """The result of waiting for one Sandbox; `text` completes a sentence that begins with its name."""
 
     is_met: bool
     text: str
 
 
-def verdict(sandbox: Mapping[str, Any] | None, goal: Goal, *, existed: bool) -> Verdict | None:
+def verdict(sandbox: Mapping[str, Any] | None, goal: Goal, *, existed: bool) -> WaitResult | None:
     """Return the result of waiting for a Sandbox, or None to keep waiting. `sandbox` is None if it does not exist.
 
     An ended Sandbox never runs again, so waiting for ready or running fails. Waiting for finished fails if the Sandbox
@@ -33,29 +33,29 @@ def verdict(sandbox: Mapping[str, Any] | None, goal: Goal, *, existed: bool) -> 
     """
     if sandbox is None:
         text = "was deleted meanwhile" if existed else "does not exist"
-        return Verdict(is_met=goal is Goal.DELETED, text="is deleted" if goal is Goal.DELETED and existed else text)
+        return WaitResult(is_met=goal is Goal.DELETED, text="is deleted" if goal is Goal.DELETED and existed else text)
     return None if goal is Goal.DELETED else _verdict_on(sandbox, goal)
 
 
-def _verdict_on(sandbox: Mapping[str, Any], goal: Goal) -> Verdict | None:
+def _verdict_on(sandbox: Mapping[str, Any], goal: Goal) -> WaitResult | None:
     phase = (sandbox.get("status") or {}).get("phase")
     if goal is Goal.FINISHED:
         return _verdict_on_finished(sandbox, phase)
     if phase in {Phase.FAILED, Phase.SUCCEEDED}:
-        return Verdict(is_met=False, text=f"will not be {goal}: it is {state_text(sandbox)}")
+        return WaitResult(is_met=False, text=f"will not be {goal}: it is {state_text(sandbox)}")
     if sandbox["metadata"].get("deletionTimestamp"):
-        return Verdict(is_met=False, text=f"will not be {goal}: it is being deleted")
+        return WaitResult(is_met=False, text=f"will not be {goal}: it is being deleted")
     met = phase == Phase.RUNNING if goal is Goal.RUNNING else condition_of(sandbox, "Ready").get("status") == "True"
-    return Verdict(is_met=True, text=f"is {goal}") if met else None
+    return WaitResult(is_met=True, text=f"is {goal}") if met else None
 
 
-def _verdict_on_finished(sandbox: Mapping[str, Any], phase: str | None) -> Verdict | None:
+def _verdict_on_finished(sandbox: Mapping[str, Any], phase: str | None) -> WaitResult | None:
     if phase == Phase.SUCCEEDED:
         # Older versions of the operator set the phase Succeeded even if a Sandbox expired before it started.
         expired = condition_of(sandbox, "Finished").get("reason") == FinishedReason.EXPIRED
         if expired and not sandbox["status"].get("startedAt"):
-            return Verdict(is_met=False, text=f"is finished, and never ran: {state_text(sandbox)}")
-        return Verdict(is_met=True, text=f"is finished: {state_text(sandbox)}")
+            return WaitResult(is_met=False, text=f"is finished, and never ran: {state_text(sandbox)}")
+        return WaitResult(is_met=True, text=f"is finished: {state_text(sandbox)}")
     if phase == Phase.FAILED:
-        return Verdict(is_met=False, text=f"is finished, without success: {state_text(sandbox)}")
+        return WaitResult(is_met=False, text=f"is finished, without success: {state_text(sandbox)}")
     return None

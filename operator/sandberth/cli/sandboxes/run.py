@@ -184,7 +184,7 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
 
     Example: sandberth run python:3.12-slim python --version
     """
-    from sandberth.cli.sandboxes.shell.running import Run, run  # noqa: PLC0415 - Import late to keep --help fast.
+    from sandberth.cli.sandboxes.shell.running import RunOptions, run  # noqa: PLC0415 - Import late to keep --help fast.
 
     words = [*([entrypoint] if entrypoint else []), *(command or [])]
     by_exec = by_exec or bool(copies or workdir)
@@ -221,7 +221,7 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
         fields["keep_alive"] = (_keep_alive_seconds(keep_alive) if keep_alive else defaults.KEEP_ALIVE_SECONDS) or None
     elif remove:
         fields["ttl_seconds_after_finished"] = _DETACHED_TTL_SECONDS
-    options = Run(
+    options = RunOptions(
         name=name,
         fields=fields,
         command=words,

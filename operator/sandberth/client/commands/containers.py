@@ -11,7 +11,7 @@ from typing import TypeVar
 from sandberth.client import channels, endings
 from sandberth.client.commands import wrapper
 from sandberth.client.commands.connections import Break, Chunk, ExecConnection
-from sandberth.client.commands.shells import ContainerKey, NoAnswer, Shell
+from sandberth.client.commands.shells import ContainerKey, Shell, ShellEnded
 from sandberth.client.errors import (
     ExecError,
     ExecInterrupted,
@@ -20,7 +20,7 @@ from sandberth.client.errors import (
     SandboxNotFound,
     SandboxNotRunning,
 )
-from sandberth.client.locating import Locator, Pod
+from sandberth.client.locating import LocatedPod, Locator
 from sandberth.client.sockets import NodeError, Sockets
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import NO_NODE_ADDRESS, ApiError, NoWebsockets, Unreachable
@@ -47,7 +47,7 @@ class Container:
 
     sockets: Sockets
     locator: Locator
-    pod: Pod
+    pod: LocatedPod
     name: str
     shell: str | None
     # Whether to retry even a request that the API server has rejected. That is worthwhile once a command is running,
@@ -69,7 +69,7 @@ class Container:
                 shell = Shell(self.key, program, socket, connection)
                 try:
                     await shell.prepare(wrapped)
-                except NoAnswer as error:
+                except ShellEnded as error:
                     if channels.cannot_start_program(program, str(error)):
                         raise NoShell(str(error)) from None
                     raise
@@ -115,7 +115,7 @@ class Container:
             return False
         if isinstance(error, ApiError):
             return self.should_retry_rejections or not error.is_definite_refusal
-        return isinstance(error, Unreachable | NoAnswer | ExecInterrupted)
+        return isinstance(error, Unreachable | ShellEnded | ExecInterrupted)
 
     async def _error_for(self, failure: SandberthError | None, seconds: float) -> SandberthError:
         """Translate the last attempt's `failure` for the caller. It is None if the first attempt timed out."""
@@ -125,7 +125,7 @@ class Container:
             if failure.message == NO_NODE_ADDRESS:
                 return failure  # The node has no kubelet to reach, so the container's status would explain nothing.
             return await self.not_running_error(failure.message)
-        if failure is None or isinstance(failure, NoAnswer | ExecInterrupted):
+        if failure is None or isinstance(failure, ShellEnded | ExecInterrupted):
             cause = f": {failure}" if failure else ""
             return ExecInterrupted(f"the container did not answer within {seconds:g} s{cause}")
         return failure
@@ -187,7 +187,7 @@ class Container:
         ending = await self._find_ending(wait=True)
         return self._describe_not_running(ending, message)
 
-    def _describe_not_running(self, ending: endings.Ending | None, message: str) -> SandboxNotRunning:
+    def _describe_not_running(self, ending: endings.EndReason | None, message: str) -> SandboxNotRunning:
         if ending:
             text = f"has no running container: {ending.text}"
             reason = ending.reason
@@ -196,7 +196,7 @@ class Container:
             reason = ""
         return SandboxNotRunning(self.sockets.namespace, self.sockets.name, text, reason=reason, message=message)
 
-    async def _find_ending(self, *, wait: bool) -> endings.Ending | None:
+    async def _find_ending(self, *, wait: bool) -> endings.EndReason | None:
         """Return how the container ended, preferably from the Sandbox's status, and otherwise from the Pod's.
 
         With `wait`, poll until one of them shows an end. Without it, return None at once if neither does.
@@ -219,14 +219,14 @@ class Container:
                     await asyncio.sleep(_POLL_SECONDS)
         return pod_ending
 
-    async def _ending_of_sandbox(self) -> endings.Ending | None:
+    async def _ending_of_sandbox(self) -> endings.EndReason | None:
         try:
             sandbox = await self.locator.read_sandbox()
         except SandboxNotFound:
             return endings.of_deleted_sandbox(self.locator.last_read())
         return endings.of_sandbox(sandbox)
 
-    async def _ending_of_pod(self) -> endings.Ending | None:
+    async def _ending_of_pod(self) -> endings.EndReason | None:
         try:
             return endings.of_pod(await self.locator.body_of(self.pod), self.name)
         except Forbidden:

@@ -18,7 +18,7 @@ from sandberth.client.commands.shells import IdleShells, Shell
 from sandberth.client.commands.state import OutOfMemory
 from sandberth.client.commands.wrapped import WrappedDriver
 from sandberth.client.errors import CommandFailed, ExecError, OutputTooLarge
-from sandberth.client.locating import Locator, Pod
+from sandberth.client.locating import LocatedPod, Locator
 from sandberth.client.sockets import Sockets
 from sandberth.client.tasks import cancel
 
@@ -134,7 +134,7 @@ class Executor:
             program = Command(("the program",), container, stdin=stdin, tty=tty)
             yield AsyncProcess(DirectDriver(socket, program, container=None))
 
-    async def _start(self, stack: AsyncExitStack, pod: Pod, command: Command) -> ProcessDriver:
+    async def _start(self, stack: AsyncExitStack, pod: LocatedPod, command: Command) -> ProcessDriver:
         """Start a command, and try again a few times if a lost connection kept it from starting."""
         for _ in range(_MAX_START_RETRIES):
             with suppress(Withdrawn):
@@ -142,7 +142,7 @@ class Executor:
             await stack.aclose()  # Clean up after this attempt. The emptied stack serves the next one.
         return await self._start_once(stack, pod, command)  # This time, Withdrawn reaches the caller.
 
-    async def _start_once(self, stack: AsyncExitStack, pod: Pod, command: Command) -> ProcessDriver:
+    async def _start_once(self, stack: AsyncExitStack, pod: LocatedPod, command: Command) -> ProcessDriver:
         """Start a command with the first shell that the image has, or else without one."""
         wrapped = self._wrapper_for(pod, command)
         for program in wrapper.SHELLS:
@@ -160,7 +160,7 @@ class Executor:
             raise NoShell("the image has no sh")
         return await self._start_without_shell(stack, pod, command)
 
-    async def _start_without_shell(self, stack: AsyncExitStack, pod: Pod, command: Command) -> ProcessDriver:
+    async def _start_without_shell(self, stack: AsyncExitStack, pod: LocatedPod, command: Command) -> ProcessDriver:
         container = Container(self._sockets, self._locator, pod, command.container, shell=None)
         socket = await container.exec(stack, wrapper.without_shell(command), stdin=command.stdin, tty=command.tty)
         driver = DirectDriver(socket, command, container)
@@ -168,7 +168,7 @@ class Executor:
         await driver.start()
         return driver
 
-    def _wrapper_for(self, pod: Pod, command: Command) -> wrapper.Wrapper:
+    def _wrapper_for(self, pod: LocatedPod, command: Command) -> wrapper.Wrapper:
         if pod.body is None:
             pod_spec = podspec.pod_spec_of(self._locator.last_read().manifest, command.container)
         else:

@@ -19,7 +19,7 @@ _MAX_REPORT_BYTES = 45
 _MAX_MESSAGE_BYTES = 2_000
 
 
-class Start(NamedTuple):
+class StartReport(NamedTuple):
     wrapper_pid: int
     pid: int  # It is 0 in a container without /proc.
     uptime_seconds: float
@@ -36,7 +36,7 @@ class StreamReader:
     """Separates a command's output from the wrapper's reports in one stream, however it is split into chunks."""
 
     def __init__(self, token: str) -> None:
-        self.start: Start | None = None
+        self.start: StartReport | None = None
         self.end: End | None = None
         # What the shell printed before the command started, such as the reason why it could not start.
         self.before_start = b""
@@ -67,7 +67,7 @@ class StreamReader:
     def _record(self, report: re.Match[bytes]) -> None:
         """Store a start or an end report. A pulse only keeps the connection alive."""
         if report["pid"]:
-            self.start = Start(
+            self.start = StartReport(
                 wrapper_pid=int(report["wrapper_pid"]),
                 pid=int(report["pid"]),
                 uptime_seconds=float(report["started"]),
@@ -108,7 +108,7 @@ class Reports:
         return self._readers[chunk.stream].feed(chunk.data)
 
     @property
-    def start(self) -> Start | None:
+    def start(self) -> StartReport | None:
         """The start report, once it has arrived on any stream."""
         for reader in self._readers.values():
             if reader.start is not None:

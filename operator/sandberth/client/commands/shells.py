@@ -38,7 +38,7 @@ class ContainerKey(NamedTuple):
     container: str
 
 
-class NoAnswer(ExecError):  # noqa: N818
+class ShellEnded(ExecError):  # noqa: N818
     """A shell or its connection has ended before it got a command."""
 
 
@@ -60,7 +60,7 @@ class Shell:
                 await self.socket.send_bytes(message)
 
     async def prepare(self, wrapped: Wrapper) -> None:
-        """Wait until the shell is ready for a command. Raises NoAnswer."""
+        """Wait until the shell is ready for a command. Raises ShellEnded."""
         is_new = not self.preparation.has_pid
         await self.send(wrapped.preparation_script(is_first=is_new))
         stdout = b""
@@ -68,7 +68,7 @@ class Shell:
         while True:
             message = await self.socket.receive()
             if message.type is not aiohttp.WSMsgType.BINARY:
-                raise NoAnswer("the connection broke")
+                raise ShellEnded("the connection broke")
             channel = message.data[0]
             content = message.data[1:]
             if channel == Channel.STDOUT:
@@ -77,7 +77,7 @@ class Shell:
                 stderr = (stderr + content)[-_MAX_ANSWER_BYTES:]
             elif channel == Channel.ERROR and content:
                 output = (stdout + stderr).decode("utf-8", "replace")
-                raise NoAnswer(f"{channels.describe_shell_exit(content)} {output}".strip())
+                raise ShellEnded(f"{channels.describe_shell_exit(content)} {output}".strip())
             # The shell answers on both streams.
             preparation = wrapped.parse_preparation(stdout)
             if preparation is not None and wrapped.parse_preparation(stderr) is not None:
@@ -120,7 +120,7 @@ class IdleShells:
         try:
             async with asyncio.timeout(_ANSWER_SECONDS):
                 await shell.prepare(wrapped)
-        except NoAnswer:
+        except ShellEnded:
             return False
         except TimeoutError:
             self.discard(shell.container_key.sandbox_uid)  # The Sandbox's other shells would probably time out too.

@@ -10,7 +10,7 @@ from sandberth.client.commands.connections import Break, Chunk, ExecConnection, 
 from sandberth.client.commands.containers import Container, NoShell
 from sandberth.client.commands.inputs import InputWriter
 from sandberth.client.commands.killing import Killer
-from sandberth.client.commands.reports import End, Reports, Start
+from sandberth.client.commands.reports import End, Reports, StartReport
 from sandberth.client.commands.resuming import Resumer, Withdrawn
 from sandberth.client.commands.shells import Shell
 from sandberth.client.commands.state import ProcessState
@@ -117,7 +117,7 @@ class WrappedDriver:
             async with self._supervisor.time_limit():
                 await self._connection.send(message)
 
-    async def _read_until_start(self, seconds: float | None) -> Start:
+    async def _read_until_start(self, seconds: float | None) -> StartReport:
         while self._reports.start is None:
             await self._receive(seconds)
         return self._reports.start

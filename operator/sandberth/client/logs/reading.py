@@ -7,11 +7,11 @@ from contextlib import aclosing
 from functools import partial
 
 from sandberth.client.errors import Forbidden, SandboxNotFound
-from sandberth.client.locating import Locator, Pod
+from sandberth.client.locating import LocatedPod, Locator
 from sandberth.client.logs.following import ACCEPT_TEXT, FollowedLog, LogLost, confirmed_stream
 from sandberth.client.milestones import Snapshot
 from sandberth.client.rejections import translate_pod_error
-from sandberth.client.requests import Requests
+from sandberth.client.requests import SandboxApi
 from sandberth.kube.api.client import Client as Connection
 from sandberth.kube.api.errors import ApiError
 
@@ -23,7 +23,7 @@ class Logs:
 
     def __init__(
         self,
-        requests: Requests,
+        requests: SandboxApi,
         locator: Locator,
         sandbox: Snapshot,
         container: str | None,
@@ -48,7 +48,7 @@ class Logs:
     async def read(self) -> str:
         return await self._locator.with_pod(self._read)
 
-    async def _read(self, pod: Pod) -> str:
+    async def _read(self, pod: LocatedPod) -> str:
         async def send(connection: Connection) -> bytes:
             return await connection.list(f"{pod.path}/log", self._params, timeout_seconds=None, accept=ACCEPT_TEXT)
 
@@ -79,7 +79,7 @@ class Logs:
             yield unfinished.decode("utf-8", "replace")
 
     async def chunks(self, *, follow: bool) -> AsyncGenerator[bytes, None]:
-        async def start(pod: Pod) -> tuple[bytes, AsyncGenerator[bytes, None]]:
+        async def start(pod: LocatedPod) -> tuple[bytes, AsyncGenerator[bytes, None]]:
             chunks = self._chunks(pod, follow=follow)
             # The log is not requested until its first chunk is read. Read that chunk here, so that `with_pod` can retry
             # if the Pod is missing.
@@ -93,7 +93,7 @@ class Logs:
             async for chunk in rest:
                 yield chunk
 
-    async def _chunks(self, pod: Pod, *, follow: bool) -> AsyncGenerator[bytes, None]:
+    async def _chunks(self, pod: LocatedPod, *, follow: bool) -> AsyncGenerator[bytes, None]:
         try:
             chunks = await self._open(pod, follow=follow)
             async with aclosing(chunks):
@@ -109,7 +109,7 @@ class Logs:
             translated = self._requests.translate_error(error, "get", "pods/log", self._namespace, self._name)
             raise translate_pod_error(translated, self._namespace, self._name) from error
 
-    async def _open(self, pod: Pod, *, follow: bool) -> AsyncGenerator[bytes, None]:
+    async def _open(self, pod: LocatedPod, *, follow: bool) -> AsyncGenerator[bytes, None]:
         connection = await self._requests.connection()
         path = f"{pod.path}/log"
         confirm = partial(self._locator.confirm, pod)

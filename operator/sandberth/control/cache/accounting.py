@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from sandberth.core.accounting.ledger import PodAllocation
-from sandberth.core.nodes.health import Start
+from sandberth.core.nodes.health import PodStart
 from sandberth.core.nodes.images import ImageUse, Presence
 from sandberth.core.nodes.report import Report
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
@@ -111,5 +111,5 @@ def _amount(parse: Callable[[str], int], field: str, text: str) -> int:
     return amount
 
 
-def start_of(pod: PodFacts) -> Start:
-    return Start(pod.uid, pod.workload, pod.namespace, pod.created_at)
+def start_of(pod: PodFacts) -> PodStart:
+    return PodStart(pod.uid, pod.workload, pod.namespace, pod.created_at)

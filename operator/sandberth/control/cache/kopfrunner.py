@@ -14,7 +14,7 @@ from typing import Any
 
 import kopf
 
-from sandberth.control.cache.kopfsession import Watches, session_for
+from sandberth.control.cache.kopfsession import KopfRequests, session_for
 from sandberth.control.settings import Settings
 from sandberth.kube import names
 from sandberth.kube.api.kubeconfig import ClusterAccess, Login
@@ -119,7 +119,7 @@ async def run(
     for register in handlers:
         register(registry)
 
-    watches = Watches(listed, cached_versions or {})
+    watches = KopfRequests(listed, cached_versions or {})
     login: Login | None = None
 
     @kopf.on.login(registry=registry)

@@ -18,7 +18,7 @@ from sandberth.kube.api.logins import COMMON_HEADERS
 _MIN_WATCH_INTERVAL_SECONDS = 0.2
 
 
-class Watches:
+class KopfRequests:
     """A middleware that follows kopf's requests. It calls `listed` with a resource's name after each whole list.
 
     kopf needs seconds for a list of thousands of objects, and delivers nothing new meanwhile. So if the cache was just

@@ -35,7 +35,7 @@ _FLAGS_RESOURCE = "configmaps"
 _INTERVAL_WITHOUT_ACCESS_SECONDS = 10.0
 
 
-class NotServed(SandberthError):  # noqa: N818 - The name describes a state.
+class CrdNotServed(SandberthError):  # noqa: N818 - The name describes a state.
     """The API server does not serve one of Sandberth's CRDs."""
 
 
@@ -101,7 +101,7 @@ class Resync:
         stores = self._state.stores
         try:
             await self._list(self._pools)
-        except (NotServed, ApiError) as error:
+        except (CrdNotServed, ApiError) as error:
             if not _is_not_installed(error):
                 raise
             stores.has_pools = False
@@ -203,7 +203,7 @@ class Resync:
                 detail = str(error) if is_expected else repr(error)
                 self.obstacle = f"{what} cannot be read: {detail}"
                 self.access.record_failure(what, error)
-                self.unserved = self.obstacle if isinstance(error, NotServed) else None
+                self.unserved = self.obstacle if isinstance(error, CrdNotServed) else None
                 LOG.warning("Cannot read %s yet: %s", what, error, exc_info=not is_expected)
                 await asyncio.sleep(pause_seconds(failures, self._state.rng, first_seconds=0.2, max_seconds=5.0))
             else:
@@ -246,7 +246,7 @@ class Resync:
                         stream.observe(decoded(bytes(raw)))
         except ApiError as error:
             if error.not_found:
-                raise NotServed(f"{stream.path()} is not served: are the CRDs installed?") from error
+                raise CrdNotServed(f"{stream.path()} is not served: are the CRDs installed?") from error
             raise
         list_version = int(page.metadata.resource_version)  # A list has at least one page, and all have its version.
         for key in _deleted_keys(stream.store, present, list_version):
@@ -299,6 +299,6 @@ def _deleted_keys(store: Store[Any], present: set[str], version: int) -> list[Ke
 
 def _is_not_installed(error: Exception) -> bool:
     """Return whether an error means that a CRD or the permission to read it is missing."""
-    if isinstance(error, NotServed):
+    if isinstance(error, CrdNotServed):
         return True
     return isinstance(error, ApiError) and error.status in {403, 404}

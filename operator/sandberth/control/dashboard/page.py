@@ -9,13 +9,13 @@ import msgspec
 from sandberth import __version__
 from sandberth.control.cache.cluster import State
 from sandberth.control.dashboard.history import INTERVAL_SECONDS, ImbalanceHistory, Spread, shares_of, spread_of
-from sandberth.control.dashboard.pagedata import Process, Queues, scoring_fields, snapshot
+from sandberth.control.dashboard.pagedata import Queues, ServingProcess, scoring_fields, snapshot
 from sandberth.control.dashboard.pools import pool_rows
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.dashboard.server import DashboardServer
 
 
-class Page:
+class DashboardService:
     """The dashboard of one process of the operator or of `sandberth scores`."""
 
     def __init__(
@@ -40,7 +40,7 @@ class Page:
     def compose(self) -> bytes:
         state = self._state
         now_s = state.now_s()
-        process = Process(
+        process = ServingProcess(
             version=__version__,
             run_id=self._run_id,
             role=self._role(),

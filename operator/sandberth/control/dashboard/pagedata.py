@@ -29,7 +29,7 @@ _FLAG_MEANINGS = {(field.alias or name): (field.description or "") for name, fie
 
 
 @dataclass(frozen=True, slots=True)
-class Process:
+class ServingProcess:
     """The serving process. `run_id` lets the dashboard detect a restart.
 
     `role` is leading, standby or starting, or scoring for `sandberth scores`. On standby, `leader` names the leader if
@@ -52,7 +52,7 @@ class Queues:
 
 
 def snapshot(
-    process: Process,
+    process: ServingProcess,
     *,
     queues: Queues,
     rows: Sequence[Row],

@@ -13,7 +13,7 @@ from sandberth.control.cache.access import MAX_READ_FAILURE_SECONDS
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.flags import FlagSource
-from sandberth.control.dashboard.page import Page
+from sandberth.control.dashboard.page import DashboardService
 from sandberth.control.dashboard.pagedata import Queues
 from sandberth.control.extender.scorer import Scorer
 from sandberth.control.extender.server import ExtenderServer
@@ -93,7 +93,7 @@ class Extender:
             port = await self._server.start(self._scoring.host, self._scoring.port)
             LOG.info("Scores on port %d.", port)
             if settings.dashboard_port:
-                page = Page(
+                page = DashboardService(
                     self._state, role=lambda: "scoring", leader=lambda: "", queues=lambda: Queues(queued=0, waiting=0)
                 )
                 stack.push_async_callback(page.server.stop)

@@ -21,7 +21,7 @@ class InvalidRequestError(SandberthError):
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class ExtenderRequest:
     """A Pod, and the nodes that it fits on. `spec` is the whole pod spec."""
 
     pod: Pod
@@ -38,7 +38,7 @@ class _WithSpec(msgspec.Struct):
     spec: dict[str, Any]
 
 
-def decode_request(content: bytes) -> Request:
+def decode_request(content: bytes) -> ExtenderRequest:
     """Parse the body of a request. Raises InvalidRequestError, which names the field."""
     try:
         arguments = msgspec.json.decode(content, type=_Arguments)
@@ -53,7 +53,7 @@ def decode_request(content: bytes) -> Request:
     if not metadata.uid or longest_name > _MAX_NAME_LENGTH:
         raise InvalidRequestError(f"Pod.metadata needs a uid, and names of at most {_MAX_NAME_LENGTH} characters")
     unique_names = list(dict.fromkeys(arguments.node_names))
-    return Request(pod, spec, unique_names)
+    return ExtenderRequest(pod, spec, unique_names)
 
 
 def encode_scores(node_names: Iterable[str], scores: Mapping[str, int] = MappingProxyType({})) -> bytes:

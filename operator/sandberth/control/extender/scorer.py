@@ -10,7 +10,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.extender.affinity import most_preferred
 from sandberth.control.extender.history import DecisionHistory, Scored
 from sandberth.control.extender.inprogress import InProgress
-from sandberth.control.extender.protocol import MAX_SCORE, InvalidRequestError, Request, encode_scores
+from sandberth.control.extender.protocol import MAX_SCORE, ExtenderRequest, InvalidRequestError, encode_scores
 from sandberth.control.settings import ScoreSettings
 from sandberth.core.accounting.account import MIN_SCORED_CPU
 from sandberth.core.accounting.modes import AccountingMode
@@ -67,7 +67,7 @@ class Scorer:
         pod = _decode_pod(content)
         return _with_scored_size(pod) if self._is_ours(pod) else pod_facts(pod)
 
-    def recommend(self, request: Request) -> tuple[str, bytes]:
+    def recommend(self, request: ExtenderRequest) -> tuple[str, bytes]:
         """Score the nodes; return the `outcome` metric label and the response body. Raises InvalidRequestError."""
         if not self._is_ours(request.pod):
             return "other-scheduler", encode_scores(request.node_names)
@@ -100,7 +100,7 @@ class Scorer:
         scores = _node_scores(request, node.facts.name, healthy)
         return "scored", encode_scores(request.node_names, scores)
 
-    def _constraints(self, request: Request) -> Constraints:
+    def _constraints(self, request: ExtenderRequest) -> Constraints:
         fields = ["tolerations"]
         if self.parameters.target_load_percent:
             # kube-scheduler has filtered the nodes, so the selectors matter only for finding the spare ones.
@@ -148,7 +148,7 @@ class Scorer:
         return (pod.spec.scheduler_name or DEFAULT_SCHEDULER) in self._settings.scheduler_names
 
 
-def _node_scores(request: Request, recommended: str, healthy: Collection[str]) -> dict[str, int]:
+def _node_scores(request: ExtenderRequest, recommended: str, healthy: Collection[str]) -> dict[str, int]:
     """Return the scores by node name. A node that is left out scores 0."""
     if not preferences(request.spec):
         return {recommended: MAX_SCORE}

@@ -44,7 +44,7 @@ class Timing:
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class LeaseRecord:
     """A stored Lease. `version` changes with every write; `holder` is "" after a release."""
 
     version: str
@@ -66,7 +66,7 @@ class Read:
 class Write:
     """The step that acquires or renews the Lease. `replaces` is the stored Lease, or None to create one."""
 
-    replaces: Record | None
+    replaces: LeaseRecord | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ class LeaseCandidate:
         self.timing = timing
         self.leads = False
         self.valid_until_s = -inf  # The leader must not write after this time.
-        self._record: Record | None = None
+        self._record: LeaseRecord | None = None
         self._was_read = False
         self._is_current = False  # Whether the Lease in `_record` is fresh enough to act on without reading it again.
         self._expiry_s = -inf  # The time at which the Lease expires unless it is renewed.
@@ -107,7 +107,7 @@ class LeaseCandidate:
         self._next_try_s = min(now_s + self.timing.poll_seconds, self._expiry_s)
         return Sleep(self._next_try_s - now_s)
 
-    def record_read(self, record: Record | None, now_s: float) -> None:
+    def record_read(self, record: LeaseRecord | None, now_s: float) -> None:
         """Record the response to a read; None if there is no Lease."""
         has_changed = not self._was_read or record != self._record
         if has_changed:
@@ -116,7 +116,7 @@ class LeaseCandidate:
         self._is_current = True
         self._record = record
 
-    def record_write(self, record: Record, sent_at_s: float) -> None:
+    def record_write(self, record: LeaseRecord, sent_at_s: float) -> None:
         """Record a write that its response or a later read confirmed. `sent_at_s` is from before it was sent."""
         self._record = record
         self._was_read = True
@@ -141,7 +141,7 @@ class LeaseCandidate:
             return Leave(f"the Lease is held by {self._record.holder or 'nobody'}")
         return Write(self._record)
 
-    def _seconds_until_expiry(self, record: Record | None) -> float:
+    def _seconds_until_expiry(self, record: LeaseRecord | None) -> float:
         """Return how long to wait before taking a Lease that has just changed to `record`."""
         # If the Lease was deleted, its last holder may still act as the leader, so wait for a full Lease duration.
         last_known = self._record if record is None else record

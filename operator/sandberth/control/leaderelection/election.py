@@ -12,7 +12,7 @@ from math import ceil
 from typing import Any
 from uuid import uuid4
 
-from sandberth.control.leaderelection.candidate import LeaseCandidate, Leave, Read, Record, Sleep, Timing, Write
+from sandberth.control.leaderelection.candidate import LeaseCandidate, LeaseRecord, Leave, Read, Sleep, Timing, Write
 from sandberth.control.leaderelection.leadership import Leadership, clock
 from sandberth.control.leaderelection.watchdog import leave_at_once, start_watchdog
 from sandberth.control.telemetry.metrics import Metrics
@@ -196,10 +196,10 @@ class Election:
         LOG.log(level, "The Lease %s/%s: %s", self._namespace, names.OPERATOR_LEASE, error)
 
 
-def _record_of(body: dict[str, Any], timing: Timing) -> Record:
+def _record_of(body: dict[str, Any], timing: Timing) -> LeaseRecord:
     spec = body.get("spec") or {}
     seconds = spec.get("leaseDurationSeconds") or timing.duration_seconds
-    return Record(
+    return LeaseRecord(
         version=str(body["metadata"]["resourceVersion"]),
         holder=spec.get("holderIdentity") or "",
         duration_seconds=float(seconds),

@@ -12,7 +12,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange
 from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
 from sandberth.control.pools.inventory import Inventory, problem_of, take_inventory
-from sandberth.control.pools.notes import PoolNotes, Problem
+from sandberth.control.pools.notes import PoolNotes, PoolProblem
 from sandberth.control.pools.preemption import Preemption, WaitingSandboxes
 from sandberth.control.pools.refill import Refill
 from sandberth.control.pools.status import write_status
@@ -204,7 +204,7 @@ class PoolController:
             await self._clean_up_deleted(uid, notes)
         elif isinstance(pool, UnreadablePool):
             message = f"the SandboxPool cannot be read: {pool.problem}"
-            notes.backoff.problem = Problem(PoolReason.INVALID_TEMPLATE, message)
+            notes.backoff.problem = PoolProblem(PoolReason.INVALID_TEMPLATE, message)
             status_delay = await write_status(state, pool, notes, Inventory(wanted=0), cached=None)
         elif pool.deletion_timestamp is None:
             cached = state.warm.pools[pool.metadata.namespace][pool.name]
@@ -235,7 +235,7 @@ class PoolController:
             template = template_or_problem
             inventory = take_inventory(state, pool, notes, template.digest, template.requirements)
         else:
-            notes.backoff.problem = Problem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template_or_problem}")
+            notes.backoff.problem = PoolProblem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template_or_problem}")
             self._discard_pods_of_invalid_template(cached)
             inventory = take_inventory(state, pool, notes, digest=None, requirements=None)
         cached.outdated = frozenset(pod.uid for pod in inventory.outdated)

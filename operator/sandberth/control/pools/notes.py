@@ -14,7 +14,7 @@ _AVOID_NODE_SECONDS = 30.0
 _MAX_REJECTING_NODES = 3  # If more nodes reject a pool's Pods, its template is probably at fault.
 
 
-class Problem(NamedTuple):
+class PoolProblem(NamedTuple):
     """Holds the reason and message for the Ready condition of a pool."""
 
     reason: str
@@ -25,7 +25,7 @@ class Problem(NamedTuple):
 class PoolBackoff:
     """Delays the creates of a pool after rejections and failed Pods, and remembers why."""
 
-    problem: Problem | None = None
+    problem: PoolProblem | None = None
     retry_at_s: float = 0.0
     rejections: int = 0  # Counts the consecutive batches of Pod creates that failed.
     pod_failure: str = ""
@@ -37,7 +37,7 @@ class PoolBackoff:
     def reason(self) -> str | None:
         return None if self.problem is None else self.problem.reason
 
-    def wait(self, problem: Problem, until_s: float) -> None:
+    def wait(self, problem: PoolProblem, until_s: float) -> None:
         """Record why the pool cannot create Pods, and delay its next create until `until_s`."""
         self.problem = problem
         self.retry_at_s = until_s

@@ -20,7 +20,7 @@ from sandberth.control.scheduling.requirements import Validator
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
-from sandberth.core.placement.preemption import Demand, Plan
+from sandberth.core.placement.preemption import Demand, PreemptionPlan
 from sandberth.core.resources import ZERO
 from sandberth.kube.api.paths import pod_path
 from sandberth.kube.api.retries import pause_after
@@ -175,7 +175,7 @@ class Preemption:
     def _plan_for_capacity(self, newest_first: list[_Unschedulable]) -> list[str]:
         state = self._state
         now_s = state.now_s()
-        plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of, now_s=now_s)
+        plan = PreemptionPlan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of, now_s=now_s)
         for demand in self._sandboxes.demands_without_node()[:_MAX_DEMANDS_PER_ROUND]:
             plan.add(demand)
         for each in reversed(newest_first):

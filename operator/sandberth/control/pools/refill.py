@@ -8,7 +8,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.pools import sparenodes
 from sandberth.control.pools.asking import ask_for_nodes
 from sandberth.control.pools.inventory import Inventory
-from sandberth.control.pools.notes import PoolNotes, Problem
+from sandberth.control.pools.notes import PoolNotes, PoolProblem
 from sandberth.control.pools.preemption import Preemption
 from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.admission import RECHECK_SECONDS
@@ -24,7 +24,7 @@ from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.request import Request
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.retries import Outcome, outcome_of, pause_after
+from sandberth.kube.api.retries import CreateOutcome, outcome_of, pause_after
 from sandberth.kube.names import PlacedReason, PoolReason
 from sandberth.kube.podbuilding import launcher
 from sandberth.kube.podbuilding.admitted import as_admitted
@@ -39,8 +39,8 @@ _MAX_CONCURRENT_CREATES = 8
 _LOW_DIVISOR = 4  # A pool runs low when it has less than a quarter of its Pods.
 _NO_NODE_RETRY_SECONDS = 1.0
 _LAUNCHER_CHECK_SECONDS = 30.0
-_GIVING_WAY = Problem(PoolReason.GIVING_WAY, "other Pods wait for the capacity or the quota")
-_SCHEDULER_CHANGED = Problem(
+_GIVING_WAY = PoolProblem(PoolReason.GIVING_WAY, "other Pods wait for the capacity or the quota")
+_SCHEDULER_CHANGED = PoolProblem(
     PlacedReason.NO_ELIGIBLE_NODE, "it cannot ask for nodes, because admission changes schedulerName"
 )
 _SCHEDULER_CHANGED_RETRY_SECONDS = 60.0
@@ -73,11 +73,11 @@ class Refill:
                 self._state.warm.discard(pod.uid)
             return
         if len(inventory.unbound) >= inventory.missing and not inventory.bindable:
-            self._wait(notes, Problem(PlacedReason.SCHEDULING_GATED, "admission gave its Pods a scheduling gate"))
+            self._wait(notes, PoolProblem(PlacedReason.SCHEDULING_GATED, "admission gave its Pods a scheduling gate"))
             return
         if obstacle := self._state.networks.prepare(pool.metadata.namespace, template.network):
             reason = PoolReason.FILLING if obstacle.is_brief else obstacle.reason
-            self._wait(notes, Problem(reason, obstacle.message))
+            self._wait(notes, PoolProblem(reason, obstacle.message))
             return
         if self._preemption.must_wait(pool):
             self._wait(notes, _GIVING_WAY)
@@ -247,13 +247,13 @@ class Refill:
             pod_uid = pod.uid
         return OpenRequest(slot, template.pool.attempt_id(slot), node.facts.name, body, binds_pod_uid=pod_uid)
 
-    def _no_node_problem(self, template: Template, choice: NodeChoice) -> Problem:
+    def _no_node_problem(self, template: Template, choice: NodeChoice) -> PoolProblem:
         if self._preemption.kept or Rejection.KEPT in choice.rejected:
             return _GIVING_WAY
         message = no_node_message(choice, len(self._state.fleet.nodes), template.requirements)
         if template.pool.spec.on_claim and Rejection.EXCLUDED in choice.rejected:
             message += f"; start: OnClaim needs a node with {' or '.join(launcher.ARCHITECTURES)}"
-        return Problem(PlacedReason.NO_ELIGIBLE_NODE, message)
+        return PoolProblem(PlacedReason.NO_ELIGIBLE_NODE, message)
 
     async def _ensure_launcher(self, pool: SandboxPool, notes: PoolNotes) -> None:
         if self._state.now_s() - notes.launcher_checked_s < _LAUNCHER_CHECK_SECONDS:
@@ -262,20 +262,20 @@ class Refill:
             await self._state.api.ensure_configmap(launcher.configmap(pool.metadata.namespace))
         except OSError as error:
             message = f"spec.start: OnClaim needs the launcher, which this build of Sandberth lacks: {error}"
-            self._wait(notes, Problem(PoolReason.INVALID_TEMPLATE, message))
+            self._wait(notes, PoolProblem(PoolReason.INVALID_TEMPLATE, message))
         except ApiError as error:
             if not error.already_exists:
                 self._back_off(notes, error)
         else:
             notes.launcher_checked_s = self._state.now_s()
 
-    def _wait(self, notes: PoolNotes, problem: Problem, seconds: float = _NO_NODE_RETRY_SECONDS) -> None:
+    def _wait(self, notes: PoolNotes, problem: PoolProblem, seconds: float = _NO_NODE_RETRY_SECONDS) -> None:
         notes.backoff.wait(problem, self._state.now_s() + seconds)
 
     def _back_off(self, notes: PoolNotes, error: SandberthError) -> None:
         notes.backoff.rejections += 1
         notes.backoff.retry_at_s = self._state.now_s() + pause_after(error, notes.backoff.rejections, self._state.rng)
-        if isinstance(error, ApiError) and outcome_of(error) is Outcome.REJECTED:
-            notes.backoff.problem = Problem(rejection_reason(error), error.message)
+        if isinstance(error, ApiError) and outcome_of(error) is CreateOutcome.REJECTED:
+            notes.backoff.problem = PoolProblem(rejection_reason(error), error.message)
         else:
-            notes.backoff.problem = Problem(PlacedReason.CREATE_UNANSWERED, str(error))
+            notes.backoff.problem = PoolProblem(PlacedReason.CREATE_UNANSWERED, str(error))

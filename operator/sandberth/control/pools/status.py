@@ -3,7 +3,7 @@
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool
 from sandberth.control.pools.inventory import Inventory, problem_of
-from sandberth.control.pools.notes import PoolNotes, Problem
+from sandberth.control.pools.notes import PoolNotes, PoolProblem
 from sandberth.kube import names
 from sandberth.kube.names import PoolReason
 from sandberth.kube.resources.objects import next_condition, utc
@@ -65,20 +65,22 @@ async def write_status(
     return None
 
 
-def _summary(notes: PoolNotes, inventory: Inventory) -> Problem:
+def _summary(notes: PoolNotes, inventory: Inventory) -> PoolProblem:
     problem = notes.backoff.problem
     if problem is not None and problem.reason == PoolReason.INVALID_TEMPLATE:
         return problem
     if len(inventory.ready) >= inventory.wanted:
-        return Problem(PoolReason.FULL, "")
+        return PoolProblem(PoolReason.FULL, "")
     failure = _first_start_problem(inventory) or notes.backoff.pod_failure
     if failure:
-        return Problem(PoolReason.PODS_FAILING, failure)
+        return PoolProblem(PoolReason.PODS_FAILING, failure)
     if problem is not None:
         return problem
     if inventory.outdated:
-        return Problem(PoolReason.REPLACING, "Pods of an earlier template, or older than maxAge, are being replaced")
-    return Problem(PoolReason.FILLING, "")
+        return PoolProblem(
+            PoolReason.REPLACING, "Pods of an earlier template, or older than maxAge, are being replaced"
+        )
+    return PoolProblem(PoolReason.FILLING, "")
 
 
 def _first_start_problem(inventory: Inventory) -> str:

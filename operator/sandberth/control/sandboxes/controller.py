@@ -29,7 +29,7 @@ from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.endings import Ending
 from sandberth.control.sandboxes.evictions import Evictions
 from sandberth.control.sandboxes.history import History
-from sandberth.control.sandboxes.lifetime import Lifetime
+from sandberth.control.sandboxes.lifetime import LifetimeEnforcer
 from sandberth.control.sandboxes.notes import NotesBySandbox
 from sandberth.control.sandboxes.placing.claims import Claims
 from sandberth.control.sandboxes.placing.creates import Creates
@@ -76,7 +76,7 @@ class SandboxController:
         self._writer = StatusWriter(state, self._reader)
         self._remover = Remover(state, self.notes, self._reader)
         self._binder = Binder(state, self.waits.retry_without_node)
-        self._lifetime = Lifetime(state, self._reader, self._writer, self._remover, self.waits)
+        self._lifetime = LifetimeEnforcer(state, self._reader, self._writer, self._remover, self.waits)
         self._claims = Claims(state, self._reader, self._writer, self.waits, self._lifetime)
         creates = Creates(state, self._reader, self._binder, self._writer, self.waits)
         gatherer = Gatherer(state, self._reader, self.waits, self._claims)

@@ -23,7 +23,7 @@ _READ_RESULT_SECONDS = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class Lifetime:
+class LifetimeEnforcer:
     """Applies `spec.lifetime` and `spec.suspended`."""
 
     _state: State

@@ -14,7 +14,7 @@ from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.endings import MAX_EVICTIONS, MAX_FAILED_STARTS, Cause, Ending, cause_of
 from sandberth.control.sandboxes.evictions import Evictions
-from sandberth.control.sandboxes.lifetime import Lifetime
+from sandberth.control.sandboxes.lifetime import LifetimeEnforcer
 from sandberth.control.sandboxes.messages import after_start_deadline, terminal_ending
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import Result
@@ -43,7 +43,7 @@ class Pods:
     _reader: Reader
     _writer: StatusWriter
     _remover: Remover
-    _lifetime: Lifetime
+    _lifetime: LifetimeEnforcer
     _evictions: Evictions
     _failed_starts: FailedStarts
 

@@ -15,7 +15,7 @@ from sandberth.control.scheduling.warmstart import Hit
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.retries import Outcome, outcome_of
+from sandberth.kube.api.retries import CreateOutcome, outcome_of
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.warmpod import build_warm_pod
 from sandberth.kube.resources.poddecoding import convert_pod
@@ -67,7 +67,7 @@ async def _dry_run_once(
     try:
         stored = await state.api.dry_run_pod(body)
     except ApiError as error:
-        if outcome_of(error) is Outcome.UNKNOWN:
+        if outcome_of(error) is CreateOutcome.UNKNOWN:
             raise
         state.admission.learn_from_rejection(sandbox.namespace, error.message)
         return None, error

@@ -37,7 +37,7 @@ class OpenRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class DecisionRecord:
     """Holds a placement decision, as JSON, until it is written to the Sandbox's status.
 
     JSON needs an eighth of the memory of a `Decision` object. That matters because a burst holds thousands of
@@ -83,7 +83,7 @@ class Attempts:
     first_seen_s: float
     open_request: OpenRequest | None = None
     cancelled_request: OpenRequest | None = None  # A throttled request, until the next one replaces it.
-    record: Record | None = None
+    record: DecisionRecord | None = None
     warnings: tuple[str, ...] = ()  # The API server's warnings about the last created Pod.
     last_number: int = 0
     # The operator times the Pod's age itself, because creationTimestamp comes from another clock, the API server's.
@@ -91,7 +91,7 @@ class Attempts:
     # How many Pod create requests the whole operator had in flight when this Pod was created.
     concurrent_creates: int = 0
 
-    def open(self, request: OpenRequest, record: Record | None) -> None:
+    def open(self, request: OpenRequest, record: DecisionRecord | None) -> None:
         """Begin a request. If it replaces a throttled one, the backoff and the time without an answer continue."""
         if self.cancelled_request is not None:
             request.tries = self.cancelled_request.tries

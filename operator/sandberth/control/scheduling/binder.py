@@ -17,7 +17,7 @@ from sandberth.control.scheduling.quota import is_quota_error
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
-from sandberth.kube.api.retries import Outcome, outcome_of
+from sandberth.kube.api.retries import CreateOutcome, outcome_of
 from sandberth.kube.names import PlacedReason
 from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.kube.resources.pods import PodFacts
@@ -75,7 +75,7 @@ class Binder:
             if is_avoidable(message):
                 self._state.admission.learn_from_rejection(request.body["metadata"]["namespace"], message)
             return await self._resolve_error(uid, attempts, request, error, outcome)
-        self._state.metrics.creates.labels(Outcome.CREATED.value).inc()
+        self._state.metrics.creates.labels(CreateOutcome.CREATED.value).inc()
         if request.requirements is not None:
             self._state.admission.learn_from_pod(request.requirements, request.body, created, pod)
         if pod.unbound is None:
@@ -123,7 +123,7 @@ class Binder:
         except ApiError as error:
             _note_if_throttled(request, error)
             # `outcome_of` judges creates. For a binding, a conflict is definite too: the Pod is bound or deleted.
-            is_definite = error.conflict or outcome_of(error) is not Outcome.UNKNOWN
+            is_definite = error.conflict or outcome_of(error) is not CreateOutcome.UNKNOWN
             if not is_definite:
                 raise
             return error
@@ -136,12 +136,12 @@ class Binder:
             self._state.metrics.placing_seconds.observe(now_s - attempts.first_seen_s)
 
     async def _resolve_error(
-        self, uid: str, attempts: Attempts, request: OpenRequest, error: SandberthError, outcome: Outcome
+        self, uid: str, attempts: Attempts, request: OpenRequest, error: SandberthError, outcome: CreateOutcome
     ) -> PodFacts | None:
-        if outcome is Outcome.UNKNOWN:
+        if outcome is CreateOutcome.UNKNOWN:
             request.tries += 1
             raise Unanswered(error) from error
-        rejection = error if outcome is Outcome.REJECTED and isinstance(error, ApiError) else None
+        rejection = error if outcome is CreateOutcome.REJECTED and isinstance(error, ApiError) else None
         if rejection is not None and request.tries == 0:
             self._release(attempts, request)
             raise Rejected(rejection) from error

@@ -23,7 +23,7 @@ from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.images import Presence
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.kube.api.paths import resource_of
-from sandberth.kube.api.retries import Failure, Outcome
+from sandberth.kube.api.retries import CreateOutcome, Failure
 from sandberth.kube.names import FinishedReason, MissReason, PlacedReason
 
 disable_created_metrics()  # type: ignore[no-untyped-call]  # They would double the number of series.
@@ -76,7 +76,7 @@ class Metrics:
             "New Pods, by whether the chosen node had their images, was pulling them, or lacked them.",
             presence=[presence.name.lower() for presence in Presence],
         )
-        self.creates = counter("sandberth_pod_creates", "Responses to Pod creates, by outcome.", outcome=Outcome)
+        self.creates = counter("sandberth_pod_creates", "Responses to Pod creates, by outcome.", outcome=CreateOutcome)
 
         # --- Sandboxes ---
         self.start_seconds = histogram(

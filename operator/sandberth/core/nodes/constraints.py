@@ -46,7 +46,7 @@ class Rejection(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Toleration:
+class PodToleration:
     """Describes one toleration of a Pod. Empty fields have the same meaning as in Kubernetes."""
 
     key: str = ""
@@ -128,7 +128,7 @@ class Constraints:
     node_selector: tuple[tuple[str, str], ...] = ()
     # A node must match at least one of these node affinity terms. With None, every node is allowed.
     affinity: tuple[Term, ...] | None = None
-    tolerations: tuple[Toleration, ...] = ()
+    tolerations: tuple[PodToleration, ...] = ()
     architecture: str | None = None
     # The node affinity terms of each PersistentVolume. A node must match one term of every volume.
     volumes: tuple[tuple[Term, ...], ...] = ()

@@ -26,7 +26,7 @@ _MAX_WORKLOADS = 4096
 _MAX_CAUSE_LENGTH = 500
 
 
-class Start(NamedTuple):
+class PodStart(NamedTuple):
     """Describes a Pod that has started or failed to. Pods of one `workload` should start alike on every node."""
 
     pod_uid: str
@@ -69,7 +69,7 @@ class Health:
         if self._is_try_due and self.fails_for(namespace):
             self._pause(min(2 * self._pause_seconds, MAX_PAUSE_SECONDS), now_s)
 
-    def count_failure(self, start: Start, cause: str, now_s: float) -> None:
+    def count_failure(self, start: PodStart, cause: str, now_s: float) -> None:
         """Count a failure that was the node's fault."""
         if len(self._failed_pods) < FAILURE_THRESHOLD:
             self._failed_pods.add(start.pod_uid)
@@ -112,7 +112,7 @@ class Health:
 
 
 class _Failure(NamedTuple):
-    start: Start
+    start: PodStart
     cause: str
     starts_before: int  # If `Health.starts` has grown since, something has started there.
     at_s: float
@@ -142,7 +142,7 @@ class StartHistory:
         return [health for health, failures in by_node.items() if now_s - failures[-1].at_s < MAX_PAUSE_SECONDS]
 
     def count_failure(
-        self, health: Health, start: Start, cause: str, now_s: float, *, blames_node: bool = False
+        self, health: Health, start: PodStart, cause: str, now_s: float, *, blames_node: bool = False
     ) -> None:
         failure = _Failure(start, cause[:_MAX_CAUSE_LENGTH], health.starts, now_s)
         if blames_node or self._has_started_elsewhere(health, start):
@@ -153,7 +153,7 @@ class StartHistory:
         by_node[health] = failures[-FAILURE_THRESHOLD:]
         _remember(self._unconfirmed, start.workload, by_node)
 
-    def count_missing_address(self, health: Health, start: Start, cause: str, now_s: float, *, times: int) -> bool:
+    def count_missing_address(self, health: Health, start: PodStart, cause: str, now_s: float, *, times: int) -> bool:
         """Count a Pod that got no IP address as a failure, unless that may be a hiccup. Return whether it counted.
 
         `times` is how often this Pod has failed to get one.
@@ -165,7 +165,7 @@ class StartHistory:
         self.count_failure(health, start, cause, now_s)
         return True
 
-    def count_start(self, health: Health, start: Start, now_s: float) -> None:
+    def count_start(self, health: Health, start: PodStart, now_s: float) -> None:
         health.starts += 1
         health.no_address_since_s = inf
         self.set_healthy(health)
@@ -200,7 +200,7 @@ class StartHistory:
         self._changed = set()
         return changed
 
-    def _has_started_elsewhere(self, health: Health, start: Start) -> bool:
+    def _has_started_elsewhere(self, health: Health, start: PodStart) -> bool:
         """Return whether a Pod of the same workload, and no older than this one, has started on another node."""
         newest = self._newest.get(start.workload)
         if newest is None or newest.health is health:

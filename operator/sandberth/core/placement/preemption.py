@@ -33,7 +33,7 @@ class Demand:
     priority: float = inf
 
 
-class Plan:
+class PreemptionPlan:
     """Collects `victims`, the UIDs of warm Pods to delete, and `kept`, the UIDs of nodes that pools must not refill.
 
     `leaving` holds the UIDs of warm Pods that are being deleted anyway. They are chosen first. `priority_of` returns

@@ -12,13 +12,13 @@ from sandberth.frameworks.inspect_ai.services import ComposeService
 
 
 @dataclass(frozen=True)
-class Start:
+class ServiceStart:
     service: Service
     is_idle: bool
     """Whether the container only waits. Otherwise it runs the image's own program."""
 
 
-def start_of(service: ComposeService) -> Start:
+def start_of(service: ComposeService) -> ServiceStart:
     keys = service.keys
     image = service.image
     user = service.user
@@ -44,7 +44,7 @@ def start_of(service: ComposeService) -> Start:
         image=unknown_image,
         unknown_entrypoint_of=image.reference if lacks_entrypoint else None,
     )
-    return Start(found, is_idle)
+    return ServiceStart(found, is_idle)
 
 
 def literal(text: str) -> str:

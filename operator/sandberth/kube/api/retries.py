@@ -101,7 +101,7 @@ def retry_after_seconds(error: Exception) -> float:
     return (error.retry_after_seconds or 0.0) if isinstance(error, ApiError) else 0.0
 
 
-class Outcome(StrEnum):
+class CreateOutcome(StrEnum):
     """The result of a request to create an object."""
 
     CREATED = "created"
@@ -110,9 +110,9 @@ class Outcome(StrEnum):
     UNKNOWN = "unknown"  # The object may have been created. Only repeating the create can tell.
 
 
-def outcome_of(error: SandberthError) -> Outcome:
+def outcome_of(error: SandberthError) -> CreateOutcome:
     """Return whether a failed create means that the object exists, was not created, or may have been created."""
     if isinstance(error, ApiError) and error.already_exists:
-        return Outcome.EXISTS
+        return CreateOutcome.EXISTS
     is_rejected = isinstance(error, ApiError) and (error.is_definite_refusal or error.webhook_failed)
-    return Outcome.REJECTED if is_rejected else Outcome.UNKNOWN
+    return CreateOutcome.REJECTED if is_rejected else CreateOutcome.UNKNOWN

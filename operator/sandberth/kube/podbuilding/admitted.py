@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from sandberth.core.nodes.constraints import OS_LABEL, Toleration
+from sandberth.core.nodes.constraints import OS_LABEL, PodToleration
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import cpu_millicores
 from sandberth.kube.resources.constraints import constraints_of
@@ -12,7 +12,7 @@ from sandberth.kube.resources.pods import PodFacts
 
 # Every API server adds these.
 _USUAL_TOLERATIONS = frozenset(
-    Toleration(f"node.kubernetes.io/{state}", "Exists", "", "NoExecute") for state in ("not-ready", "unreachable")
+    PodToleration(f"node.kubernetes.io/{state}", "Exists", "", "NoExecute") for state in ("not-ready", "unreachable")
 )
 
 

@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Constraints, Requirement, Term, Toleration
+from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Constraints, PodToleration, Requirement, Term
 from sandberth.kube.resources.mismatch import describe_mismatch
 from sandberth.kube.resources.podrequests import PodSpecError
 
@@ -64,8 +64,8 @@ class _Toleration(msgspec.Struct):
     value: str | None = None
     effect: str | None = None
 
-    def to_core(self) -> Toleration:
-        return Toleration(self.key or "", self.operator or "Equal", self.value or "", self.effect or "")
+    def to_core(self) -> PodToleration:
+        return PodToleration(self.key or "", self.operator or "Equal", self.value or "", self.effect or "")
 
 
 class _OperatingSystem(msgspec.Struct):

@@ -12,7 +12,7 @@ import msgspec
 
 from sandberth.kube import names
 from sandberth.kube.names import Network
-from sandberth.kube.resources.podmodel import Metadata, Slim
+from sandberth.kube.resources.podmodel import PodMetadata, Slim
 
 # A Sandbox with `network: Internet` cannot reach these ranges, which hold clusters, private networks and the metadata
 # services of clouds.
@@ -69,7 +69,7 @@ class PolicyFacts(msgspec.Struct, frozen=True):
 
 
 class _Object(Slim):
-    metadata: Metadata
+    metadata: PodMetadata
     spec: Any = None
 
 

@@ -13,7 +13,7 @@ from sandberth.kube.api.store import Key
 from sandberth.kube.resources.podmodel import Slim
 
 
-class Metadata(Slim):
+class NodeMetadata(Slim):
     name: str
     uid: str
     resource_version: str = "0"
@@ -22,23 +22,23 @@ class Metadata(Slim):
     labels: dict[str, str] | None = None
 
 
-class Taint(Slim):
+class NodeSpecTaint(Slim):
     key: str
     effect: str = ""
     value: str | None = None
 
 
 class Spec(Slim):
-    taints: list[Taint] | None = None
+    taints: list[NodeSpecTaint] | None = None
     unschedulable: bool | None = None
 
 
-class Condition(Slim):
+class NodeStatusCondition(Slim):
     type: str
     status: str = "Unknown"
 
 
-class Image(Slim):
+class ContainerImage(Slim):
     names: tuple[str, ...] | None = None
     size_bytes: int = 0
 
@@ -47,15 +47,15 @@ class NodeInfo(Slim):
     container_runtime_version: str = ""
 
 
-class Capacity(Slim):
+class DiskCapacity(Slim):
     ephemeral_storage: str | int | float | None = msgspec.field(default=None, name="ephemeral-storage")
 
 
 class Status(Slim):
-    capacity: Capacity | None = None
+    capacity: DiskCapacity | None = None
     allocatable: dict[str, str | int | float] | None = None
-    conditions: list[Condition] | None = None
-    images: list[Image] | None = None
+    conditions: list[NodeStatusCondition] | None = None
+    images: list[ContainerImage] | None = None
     node_info: NodeInfo | None = None
     # Maps every fully qualified name of an image on the node to the image's size in bytes.
     image_sizes: dict[str, int] = msgspec.field(default_factory=dict)
@@ -74,7 +74,7 @@ class Status(Slim):
 
 
 class NodeObject(Slim):
-    metadata: Metadata
+    metadata: NodeMetadata
     spec: Spec = msgspec.field(default_factory=Spec)
     status: Status = msgspec.field(default_factory=Status)
 
@@ -99,7 +99,7 @@ def node_key(node: NodeObject) -> Key:
 
 
 def node_facts(node: NodeObject) -> NodeFacts:
-    capacity = node.status.capacity or Capacity()
+    capacity = node.status.capacity or DiskCapacity()
     return NodeFacts(
         uid=node.metadata.uid,
         name=node.metadata.name,

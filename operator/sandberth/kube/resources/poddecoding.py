@@ -11,12 +11,12 @@ from sandberth.kube import names
 from sandberth.kube.resources.network import network_of
 from sandberth.kube.resources.podexits import final_exits
 from sandberth.kube.resources.podmodel import (
-    Condition,
     ContainerSpec,
     ContainerStatus,
-    Metadata,
-    OwnerReference,
     Pod,
+    PodCondition,
+    PodMetadata,
+    PodOwner,
     PodSpec,
     PodStatus,
     Quantities,
@@ -178,7 +178,7 @@ def pod_facts(pod: Pod) -> PodFacts:
 # --- the Pod's Sandbox or pool ---
 
 
-def _controller(metadata: Metadata) -> OwnerReference | None:
+def _controller(metadata: PodMetadata) -> PodOwner | None:
     """Return the Sandbox or pool that controls a Pod."""
     owner = next((reference for reference in metadata.owner_references or () if reference.controller), None)
     if owner is None:
@@ -195,12 +195,12 @@ def _controller(metadata: Metadata) -> OwnerReference | None:
     return owner if owner.name == metadata.name or _is_claimed(metadata) else None
 
 
-def _is_claimed(metadata: Metadata) -> bool:
+def _is_claimed(metadata: PodMetadata) -> bool:
     annotations = metadata.annotations or {}
     return annotations.get(names.CLAIMED_ANNOTATION) == metadata.uid
 
 
-def _claimed(sandbox: OwnerReference, metadata: Metadata) -> Claimed | None:
+def _claimed(sandbox: PodOwner, metadata: PodMetadata) -> Claimed | None:
     if not _is_claimed(metadata):
         return None
     labels = metadata.labels or {}
@@ -213,7 +213,7 @@ def _claimed(sandbox: OwnerReference, metadata: Metadata) -> Claimed | None:
     )
 
 
-def _warm(pool: OwnerReference, metadata: Metadata, spec: PodSpec) -> Warm:
+def _warm(pool: PodOwner, metadata: PodMetadata, spec: PodSpec) -> Warm:
     labels = metadata.labels or {}
     annotations = metadata.annotations or {}
     main_context = spec.containers[0].security_context if spec.containers else None
@@ -277,7 +277,7 @@ def _generation(annotations: Mapping[str, str]) -> int | None:
 # --- scheduling ---
 
 
-def _unbound(pod: Pod, scheduled: Condition | None) -> Unbound | None:
+def _unbound(pod: Pod, scheduled: PodCondition | None) -> Unbound | None:
     spec = pod.spec
     has_ended = pod.metadata.deletion_timestamp is not None or pod.status.phase in TERMINAL_PHASES
     if spec.scheduler_name != names.UNBOUND_SCHEDULER_NAME or has_ended:
@@ -296,7 +296,7 @@ def _unbound(pod: Pod, scheduled: Condition | None) -> Unbound | None:
     )
 
 
-def _unschedulable(scheduled: Condition | None) -> str | None:
+def _unschedulable(scheduled: PodCondition | None) -> str | None:
     if scheduled is None or scheduled.status != "False":
         return None
     return scheduled.message or scheduled.reason or "no cause is given"
@@ -388,7 +388,7 @@ def _describe_exits(containers: list[ContainerStatus]) -> str:
     return ", ".join(f"{name} ended with exit code {ended.exit_code}" for name, ended in exits)
 
 
-def _disruption(condition: Condition | None) -> tuple[str | None, str]:
+def _disruption(condition: PodCondition | None) -> tuple[str | None, str]:
     """Return the reason and message of a DisruptionTarget condition. The reason is None unless the condition holds."""
     if condition is None or condition.status != "True":
         return None, ""

@@ -11,7 +11,7 @@ class Slim(msgspec.Struct, rename="camel", gc=False):
     """The base of models that decode only some fields of an object. A field that may be null is `| None`."""
 
 
-class OwnerReference(Slim):
+class PodOwner(Slim):
     """An object's owner. At most one owner is its controller."""
 
     uid: str = ""
@@ -21,7 +21,7 @@ class OwnerReference(Slim):
     controller: bool | None = None
 
 
-class Metadata(Slim):
+class PodMetadata(Slim):
     name: str = ""
     namespace: str = ""
     uid: str = ""
@@ -31,7 +31,7 @@ class Metadata(Slim):
     deletion_grace_period_seconds: int | None = None
     labels: dict[str, str] | None = None
     annotations: dict[str, str] | None = None
-    owner_references: list[OwnerReference] | None = None
+    owner_references: list[PodOwner] | None = None
 
 
 class ResourceRequirements(Slim):
@@ -127,7 +127,7 @@ class ContainerStatus(Slim):
     resources: ResourceRequirements | None = None
 
 
-class Condition(Slim):
+class PodCondition(Slim):
     type: str = ""
     status: str = ""
     reason: str | None = None
@@ -147,7 +147,7 @@ class PodStatus(Slim):
     pod_ips: list[PodAddress] | None = msgspec.field(default=None, name="podIPs")
     nominated_node_name: str = ""
     start_time: str | None = None
-    conditions: list[Condition] | None = None
+    conditions: list[PodCondition] | None = None
     container_statuses: list[ContainerStatus] | None = None
     init_container_statuses: list[ContainerStatus] | None = None
     allocated_resources: Quantities | None = None
@@ -155,6 +155,6 @@ class PodStatus(Slim):
 
 
 class Pod(Slim):
-    metadata: Metadata
+    metadata: PodMetadata
     spec: PodSpec
     status: PodStatus = msgspec.field(default_factory=PodStatus)

@@ -8,7 +8,7 @@ import msgspec
 
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
-from sandberth.core.requests import Amounts, Container, PodShape, Port, effective_requests
+from sandberth.core.requests import Amounts, ContainerResources, PodShape, RequestedPort, effective_requests
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube import names
 from sandberth.kube.resources.mismatch import describe_mismatch
@@ -50,8 +50,8 @@ def spec_requests(spec: Mapping[str, Any]) -> Requests:
 def pod_limits(spec: PodSpec) -> Requests:
     """Return a Pod's total limits, which are summed by the same rules as its requests."""
 
-    def only_limits(containers: Iterable[Container]) -> list[Container]:
-        return [Container(limits=each.limits, is_sidecar=each.is_sidecar) for each in containers]
+    def only_limits(containers: Iterable[ContainerResources]) -> list[ContainerResources]:
+        return [ContainerResources(limits=each.limits, is_sidecar=each.is_sidecar) for each in containers]
 
     shape = _shape(spec, PodStatus())
     main = only_limits(shape.containers)
@@ -110,11 +110,11 @@ def _statuses_with_resources(status: PodStatus) -> dict[str, ContainerStatus]:
     return {container.name: container for container in main + init if container.resources is not None}
 
 
-def _container(spec: ContainerSpec, statuses: Mapping[str, ContainerStatus]) -> Container:
+def _container(spec: ContainerSpec, statuses: Mapping[str, ContainerStatus]) -> ContainerResources:
     desired = spec.resources or _NO_RESOURCES
     status = statuses.get(spec.name, _NO_STATUS)
     actual = status.resources or _NO_RESOURCES
-    return Container(
+    return ContainerResources(
         requests=desired.requests or _NOTHING,
         limits=desired.limits or _NOTHING,
         allocated=status.allocated_resources or _NOTHING,
@@ -124,5 +124,5 @@ def _container(spec: ContainerSpec, statuses: Mapping[str, ContainerStatus]) -> 
     )
 
 
-def _port(port: ContainerPort) -> Port:
-    return Port(port.container_port, port.host_port or 0, port.protocol or "TCP", port.host_ip or "")
+def _port(port: ContainerPort) -> RequestedPort:
+    return RequestedPort(port.container_port, port.host_port or 0, port.protocol or "TCP", port.host_ip or "")

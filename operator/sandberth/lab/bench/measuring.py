@@ -8,7 +8,7 @@ from typing import Any
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.interrupts import run_cancellable, run_with_cleanup
 from sandberth.lab.bench import results
-from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.parameters import BenchParameters
 from sandberth.lab.bench.processes import find_processes
 from sandberth.lab.bench.session import Surroundings, run_benchmark
 from sandberth.lab.bench.summary import Run, failures, summarize
@@ -19,7 +19,7 @@ from sandberth.lab.statistics import rounded
 
 
 def measure(
-    parameters: Parameters,
+    parameters: BenchParameters,
     plan: ClusterPlan | None,
     kubeconfig: Path | None,
     display: Display,

@@ -12,7 +12,7 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.lab.bench import processes
 from sandberth.lab.bench.apirequests import Requests, gauge, request_counts
-from sandberth.lab.bench.summary import Reading
+from sandberth.lab.bench.summary import MeterReading
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.local import LocalCluster
@@ -37,21 +37,21 @@ class Meters:
         self._scrape = scrape
         self._late: list[float] = []
 
-    def cpu(self) -> Reading:
+    def cpu(self) -> MeterReading:
         """Return the CPU times of the local processes, without scraping the API server's metrics."""
-        return Reading(processes.cpu_seconds(self._pids))
+        return MeterReading(processes.cpu_seconds(self._pids))
 
-    async def begin(self, sent: Counter[tuple[str, str]]) -> Reading:
+    async def begin(self, sent: Counter[tuple[str, str]]) -> MeterReading:
         """Measure at the start of a run. CPU times are read after the metrics scrape, to exclude its cost."""
         requests, cpu = await self._requests()
         reconciles = await self._reconciles()
-        return Reading({**processes.cpu_seconds(self._pids), **cpu}, requests, Requests(sent), reconciles)
+        return MeterReading({**processes.cpu_seconds(self._pids), **cpu}, requests, Requests(sent), reconciles)
 
-    async def end(self, sent: Counter[tuple[str, str]]) -> Reading:
+    async def end(self, sent: Counter[tuple[str, str]]) -> MeterReading:
         """Measure at the end of a run. CPU times are read before the metrics scrape, to exclude its cost."""
         local = processes.cpu_seconds(self._pids)
         requests, cpu = await self._requests()
-        return Reading({**local, **cpu}, requests, Requests(sent), await self._reconciles())
+        return MeterReading({**local, **cpu}, requests, Requests(sent), await self._reconciles())
 
     def lateness(self) -> dict[str, float]:
         """Return the event loop lag in seconds, which limits the timing accuracy."""

@@ -14,7 +14,7 @@ from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.target import LABEL, LABEL_VALUE, Target
 from sandberth.lab.burst.burst import GONE_SECONDS
 from sandberth.lab.burst.namespaces import create_namespace
-from sandberth.lab.burst.resources import PODS, Resource
+from sandberth.lab.burst.resources import PODS, ApiResource
 from sandberth.lab.burst.sending import delete_object
 from sandberth.lab.burst.tasks import for_each
 
@@ -49,7 +49,7 @@ async def prepare(client: Client, namespace: str, targets: Sequence[Target], *, 
 async def empty(client: Client, namespace: str, targets: Sequence[Target], concurrency: int) -> int:
     """Delete the benchmark's objects and wait until they are gone. Return how many remain after the timeout."""
     deadline = time.monotonic() + GONE_SECONDS
-    asked: set[tuple[Resource, str]] = set()
+    asked: set[tuple[ApiResource, str]] = set()
     while True:
         left = await _contents(client, namespace, targets)
         # Leave owned objects to the garbage collector. If they were deleted first, their owner would recreate them.
@@ -80,7 +80,7 @@ async def _reject_or_clean(client: Client, namespace: str, targets: Sequence[Tar
         )
 
 
-async def _contents(client: Client, namespace: str, targets: Sequence[Target]) -> list[tuple[Resource, _Metadata]]:
+async def _contents(client: Client, namespace: str, targets: Sequence[Target]) -> list[tuple[ApiResource, _Metadata]]:
     """List all Pods and all objects of the targets' kinds, plus the objects that define the benchmark's pools."""
     measured = _resources(targets)
     return [
@@ -99,6 +99,6 @@ def _is_ours(metadata: _Metadata) -> bool:
     return (metadata.labels or {}).get(LABEL) == LABEL_VALUE
 
 
-def _resources(targets: Sequence[Target]) -> list[Resource]:
+def _resources(targets: Sequence[Target]) -> list[ApiResource]:
     """Return the resources that the benchmark lists and deletes, with Pods after their owners."""
     return list(dict.fromkeys([*(target.resource for target in targets if not target.is_pod), PODS]))

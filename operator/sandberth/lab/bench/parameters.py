@@ -18,7 +18,7 @@ class Arrivals(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Parameters:
+class BenchParameters:
     """The settings of a benchmark, which measures each target `repeat` times."""
 
     targets: tuple[str, ...] = (SANDBOX_TARGET,)

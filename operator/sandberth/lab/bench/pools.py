@@ -10,7 +10,7 @@ from sandberth.core.wording import counted
 from sandberth.kube.api.client import Client
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.namespaces import empty
-from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.parameters import BenchParameters
 from sandberth.lab.bench.target import Target, size_field
 from sandberth.lab.burst.resources import Body
 from sandberth.lab.burst.watching import Watches
@@ -21,12 +21,12 @@ _READY_FIELDS = ("ready", "readyReplicas", "availableReplicas")
 
 
 @dataclass(frozen=True, slots=True)
-class Pool:
+class BenchPool:
     """The warm pool of a benchmark target, with `parameters.pool` Pods. It does nothing if the target has no pool."""
 
     client: Client
     target: Target
-    parameters: Parameters
+    parameters: BenchParameters
     watches: Watches
 
     @asynccontextmanager

@@ -8,14 +8,14 @@ from typing import Any
 
 from sandberth import __version__
 from sandberth.lab.bench.comparison import by_kind
-from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.parameters import BenchParameters
 from sandberth.lab.bench.session import Surroundings
 from sandberth.lab.bench.summary import Run
 from sandberth.lab.statistics import rounded
 
 
 def results(
-    parameters: Parameters, surroundings: Surroundings, runs: Sequence[Mapping[str, Any]], wrong: Sequence[str]
+    parameters: BenchParameters, surroundings: Surroundings, runs: Sequence[Mapping[str, Any]], wrong: Sequence[str]
 ) -> dict[str, Any]:
     """Return the content of bench.json: the medians, the results of every run, and the environment."""
     document = {

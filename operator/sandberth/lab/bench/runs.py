@@ -12,9 +12,9 @@ from sandberth.kube.api.client import Client
 from sandberth.lab.bench.arrivals import due_seconds
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.meters import Meters
-from sandberth.lab.bench.parameters import Parameters
-from sandberth.lab.bench.pools import Pool
-from sandberth.lab.bench.summary import Reading, Readings, Run, failures, summarize
+from sandberth.lab.bench.parameters import BenchParameters
+from sandberth.lab.bench.pools import BenchPool
+from sandberth.lab.bench.summary import MeterReading, Readings, Run, failures, summarize
 from sandberth.lab.bench.target import Target
 from sandberth.lab.burst.burst import Burst
 from sandberth.lab.burst.milestones import Milestones
@@ -40,7 +40,7 @@ class RunContext:
     """The client, settings and watches that all runs of a benchmark share."""
 
     client: Client
-    parameters: Parameters
+    parameters: BenchParameters
     display: Display
     watches: Watches
     probe_watches: Watches | None
@@ -51,18 +51,18 @@ class RunContext:
     def meters(self) -> Meters:
         return Meters(self.client, self.pids, scrape=self.scrape)
 
-    def pool(self, target: Target, *, trial: bool = False) -> Pool:
+    def pool(self, target: Target, *, trial: bool = False) -> BenchPool:
         """Return the target's warm pool for one run. A warm-up run (`trial`) needs only a few Pods."""
         parameters = (
             replace(self.parameters, pool=min(self.parameters.pool, _WARM_UP_OBJECTS)) if trial else self.parameters
         )
-        return Pool(self.client, target, parameters, self.watches)
+        return BenchPool(self.client, target, parameters, self.watches)
 
 
 class _TargetBurst(Burst):
     """A burst of a target's objects, each with its own CPU size. Failures are recorded, and do not end it."""
 
-    def __init__(self, watches: Watches, target: Target, parameters: Parameters, repeat: int = 0) -> None:
+    def __init__(self, watches: Watches, target: Target, parameters: BenchParameters, repeat: int = 0) -> None:
         super().__init__(
             watches,
             target.resource,
@@ -185,7 +185,7 @@ async def run_load(context: RunContext, target: Target, repeat: int, number: int
             ):
                 await burst.start_all(records)
                 ran = await meters.end(burst.sender.sent)
-                after = Reading({**ran.cpu_seconds, **meters.cpu().cpu_seconds})
+                after = MeterReading({**ran.cpu_seconds, **meters.cpu().cpu_seconds})
                 probed = await probes
             if target.pool:
                 await asyncio.sleep(_LATE_WRITES_SECONDS)
@@ -261,7 +261,7 @@ async def _probe(context: RunContext, target: Target, repeat: int, number: int, 
     return [burst.result("probes", left)]
 
 
-def _sizes(parameters: Parameters, repeat: int, count: int) -> list[str]:
+def _sizes(parameters: BenchParameters, repeat: int, count: int) -> list[str]:
     rng = Random(f"{parameters.seed}/{repeat}/sizes")
     return [rng.choice(parameters.cpu) for _ in range(count)]
 

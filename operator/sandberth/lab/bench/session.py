@@ -19,7 +19,7 @@ from sandberth.lab.bench.comparison import interleaved
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.meters import scrape_error
 from sandberth.lab.bench.namespaces import empty, prepare
-from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.parameters import BenchParameters
 from sandberth.lab.bench.runs import RunContext, run_load, run_singles, warm_up
 from sandberth.lab.bench.summary import Run
 from sandberth.lab.bench.target import Target, check_accepted, find_targets
@@ -47,7 +47,13 @@ class Surroundings:
 
 
 async def run_benchmark(
-    access: ClusterAccess, parameters: Parameters, display: Display, show: Show, pids: Mapping[str, int], *, clean: bool
+    access: ClusterAccess,
+    parameters: BenchParameters,
+    display: Display,
+    show: Show,
+    pids: Mapping[str, int],
+    *,
+    clean: bool,
 ) -> Surroundings:
     """Run the benchmark; `show` is called with each run as it ends.
 
@@ -101,7 +107,7 @@ async def _run_all(context: RunContext, targets: Sequence[Target], show: Show) -
             await asyncio.sleep(_PAUSE_SECONDS)
 
 
-async def _inspect_cluster(client: Client, parameters: Parameters, notes: list[str]) -> tuple[Census | None, bool]:
+async def _inspect_cluster(client: Client, parameters: BenchParameters, notes: list[str]) -> tuple[Census | None, bool]:
     """Return the nodes' load and whether the API server's metrics are readable. Append any problems to `notes`."""
     if refusal := await scrape_error(client):
         notes.append(f"requests are not counted: the API server denies access to its /metrics ({refusal})")
@@ -134,7 +140,13 @@ async def _read_surroundings(client: Client, access: ClusterAccess) -> Surroundi
 
 
 async def _clean_up(
-    client: Client, namespace: str, targets: Sequence[Target], parameters: Parameters, display: Display, *, made: bool
+    client: Client,
+    namespace: str,
+    targets: Sequence[Target],
+    parameters: BenchParameters,
+    display: Display,
+    *,
+    made: bool,
 ) -> None:
     """Delete the benchmark's remaining objects, and the namespace if the benchmark created it."""
     problem = ""

@@ -26,7 +26,7 @@ _MIB = 2**20
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class MeterReading:
     """CPU times and API request counts at one moment. `requests` is None if the metrics were not scraped."""
 
     cpu_seconds: Mapping[str, float] = field(default_factory=dict)
@@ -44,10 +44,10 @@ class Readings:
     metrics scrape for `ran`, so that the CPU cost of that scrape can be excluded.
     """
 
-    start: Reading
-    ran: Reading
-    after_ran: Reading
-    end: Reading
+    start: MeterReading
+    ran: MeterReading
+    after_ran: MeterReading
+    end: MeterReading
     rss_bytes: Mapping[str, int] = field(default_factory=dict)  # The peak resident memory of each process.
 
 
@@ -183,7 +183,7 @@ def _costs(readings: Readings, objects: int) -> dict[str, Any]:
     }
 
 
-def _requests(before: Reading, after: Reading, objects: int) -> dict[str, Any] | None:
+def _requests(before: MeterReading, after: MeterReading, objects: int) -> dict[str, Any] | None:
     if before.requests is None or after.requests is None:
         return None
     own = Requests(after.own)

@@ -10,9 +10,9 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.documents import read_documents, text_of
 from sandberth.lab.bench.errors import BenchError, TemplateError
-from sandberth.lab.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET, WARM_TARGET, Parameters
+from sandberth.lab.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET, WARM_TARGET, BenchParameters
 from sandberth.lab.burst.readiness import Readiness, parse_readiness
-from sandberth.lab.burst.resources import PODS, POOLS, SANDBOXES, Body, Resource
+from sandberth.lab.burst.resources import PODS, POOLS, SANDBOXES, ApiResource, Body
 
 LABEL = "app.kubernetes.io/managed-by"
 LABEL_VALUE = "sandberth-bench"
@@ -24,7 +24,7 @@ class Target:
 
     name: str
     source: str  # The name of the benchmark target in error messages: a --target option or a manifest's path.
-    resource: Resource
+    resource: ApiResource
     make: Callable[[str], Body]
     readiness: Readiness | None
     # The objects that make up the benchmark target's warm pool, such as a SandboxPool. Each is
@@ -48,7 +48,7 @@ class Target:
         return {**body, "metadata": {**metadata, "name": name, "namespace": namespace, "labels": labels}}
 
 
-async def find_targets(client: Client, parameters: Parameters) -> list[Target]:
+async def find_targets(client: Client, parameters: BenchParameters) -> list[Target]:
     """Resolve the values of --target. Raises BenchError if the cluster does not serve a target's resource."""
     targets = []
     for name in parameters.targets:
@@ -173,7 +173,7 @@ async def _require_sandberth(client: Client) -> set[str]:
     return {each["name"] for each in served.get("resources") or []}
 
 
-async def _served(client: Client, source: str, template: Body) -> Resource:
+async def _served(client: Client, source: str, template: Body) -> ApiResource:
     """Look up the API resource for the manifest's kind with API discovery."""
     group, _, version = template["apiVersion"].rpartition("/")
     try:
@@ -189,11 +189,11 @@ async def _served(client: Client, source: str, template: Body) -> Resource:
                 raise TemplateError(
                     source, "kind", f"{template['kind']} is cluster-scoped; a target lives in a namespace"
                 )
-            return Resource(group, version, each["name"])
+            return ApiResource(group, version, each["name"])
     raise TemplateError(source, "kind", f"{template['apiVersion']} has no kind {template['kind']} in this cluster")
 
 
-def _sandbox_maker(parameters: Parameters) -> Callable[[str], Body]:
+def _sandbox_maker(parameters: BenchParameters) -> Callable[[str], Body]:
     def make(cpu: str) -> Body:
         spec: Body = {
             "image": parameters.image,
@@ -208,7 +208,7 @@ def _sandbox_maker(parameters: Parameters) -> Callable[[str], Body]:
     return make
 
 
-def _pod_maker(parameters: Parameters, scheduler: str) -> Callable[[str], Body]:
+def _pod_maker(parameters: BenchParameters, scheduler: str) -> Callable[[str], Body]:
     """Return a function that builds unscheduled Pods like Sandberth's: one container and no service account token."""
 
     def make(cpu: str) -> Body:

@@ -19,7 +19,7 @@ from sandberth.kube.api.client import Client
 from sandberth.lab.burst.milestones import Milestones
 from sandberth.lab.burst.readiness import Readiness
 from sandberth.lab.burst.recorder import Recorder
-from sandberth.lab.burst.resources import PODS, SANDBOXES, Body, Resource
+from sandberth.lab.burst.resources import PODS, SANDBOXES, ApiResource, Body
 from sandberth.lab.burst.sending import Sender
 from sandberth.lab.burst.tasks import for_each, in_background
 from sandberth.lab.burst.watching import Watches
@@ -39,7 +39,7 @@ class Burst:
     def __init__(
         self,
         watches: Watches,
-        resource: Resource,
+        resource: ApiResource,
         manifest: Callable[[str], Body],
         *,
         readiness: Readiness | None = None,
@@ -156,7 +156,7 @@ class Burst:
 async def open_burst(
     client: Client,
     namespace: str,
-    resource: Resource,
+    resource: ApiResource,
     manifest: Callable[[str], Body],
     readiness: Readiness | None = None,
 ) -> AsyncIterator[Burst]:

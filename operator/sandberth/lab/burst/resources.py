@@ -10,7 +10,7 @@ Body = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Resource:
+class ApiResource:
     group: str
     version: str
     plural: str
@@ -19,9 +19,9 @@ class Resource:
         return path_of(self.group, self.version, self.plural, namespace=namespace, name=name)
 
 
-PODS = Resource("", "v1", "pods")
-SANDBOXES = Resource(names.GROUP, names.VERSION, names.SANDBOXES)
-POOLS = Resource(names.GROUP, names.VERSION, names.SANDBOXPOOLS)
+PODS = ApiResource("", "v1", "pods")
+SANDBOXES = ApiResource(names.GROUP, names.VERSION, names.SANDBOXES)
+POOLS = ApiResource(names.GROUP, names.VERSION, names.SANDBOXPOOLS)
 
 
 def sandbox(name: str, spec: Body) -> Body:

@@ -11,7 +11,7 @@ from sandberth.kube.api.retries import backoff_seconds, retry_after_seconds
 from sandberth.lab.burst.decoding import decode_object
 from sandberth.lab.burst.milestones import Milestones
 from sandberth.lab.burst.recorder import Recorder
-from sandberth.lab.burst.resources import Body, Resource
+from sandberth.lab.burst.resources import ApiResource, Body
 
 _TRIES = 5
 _PAUSE_SECONDS = 0.2
@@ -22,7 +22,7 @@ class Sender:
     """Creates and deletes the objects of one resource in one namespace. `sent` counts requests by verb and resource."""
 
     def __init__(
-        self, client: Client, resource: Resource, namespace: str, manifest: Callable[[str], Body], recorder: Recorder
+        self, client: Client, resource: ApiResource, namespace: str, manifest: Callable[[str], Body], recorder: Recorder
     ) -> None:
         self.sent: Counter[tuple[str, str]] = Counter()
         self._client = client
@@ -70,7 +70,7 @@ class Sender:
         return answer["metadata"]["uid"], int(answer["metadata"]["resourceVersion"])
 
 
-async def delete_object(client: Client, resource: Resource, namespace: str, name: str) -> bool:
+async def delete_object(client: Client, resource: ApiResource, namespace: str, name: str) -> bool:
     """Delete an object with background propagation. Return whether it is or will be gone."""
     for attempt in range(1, _TRIES + 1):
         try:

@@ -10,7 +10,7 @@ from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.store import Store
 from sandberth.lab.burst.decoding import decode_object, decode_pod
 from sandberth.lab.burst.recorder import Recorder, SeenObject, SeenPod
-from sandberth.lab.burst.resources import PODS, Resource
+from sandberth.lab.burst.resources import PODS, ApiResource
 from sandberth.lab.burst.tasks import in_background
 from sandberth.lab.cluster.errors import ClusterError
 
@@ -23,7 +23,7 @@ class Watches:
     An informer lists again when its watch breaks. Changes found by that list are recorded with the time of the list.
     """
 
-    def __init__(self, client: Client, namespace: str, resources: Iterable[Resource]) -> None:
+    def __init__(self, client: Client, namespace: str, resources: Iterable[ApiResource]) -> None:
         self.client = client
         self.namespace = namespace
         self.recorder: Recorder | None = None

@@ -264,7 +264,7 @@ class LocalCluster(Cluster):
         if differences:
             progress.say(f"its options differ: {'; '.join(differences)}; run down first to change it")
 
-    def _program_status(self, name: str, process: processes.Process | None) -> dict[str, Any]:
+    def _program_status(self, name: str, process: processes.LocalProcess | None) -> dict[str, Any]:
         running = process is not None and processes.is_running(process)
         return {
             "name": name,

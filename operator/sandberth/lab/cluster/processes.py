@@ -17,7 +17,7 @@ _POLL_SECONDS = 0.02
 
 
 @dataclass(frozen=True, slots=True)
-class Process:
+class LocalProcess:
     """A process, identified by its PID and `birth` (boot ID and start time), so that PID reuse is detected."""
 
     pid: int
@@ -40,7 +40,7 @@ def plain_environment(home: Path) -> dict[str, str]:
     return own | {name: value for name, value in kept.items() if value}
 
 
-def start(argv: Sequence[str], log: Path, environment: Mapping[str, str]) -> Process:
+def start(argv: Sequence[str], log: Path, environment: Mapping[str, str]) -> LocalProcess:
     """Start a detached program that outlives this process and ignores its Ctrl-C. Output is appended to `log`."""
     spawn = partial(
         os.posix_spawn,
@@ -60,10 +60,10 @@ def start(argv: Sequence[str], log: Path, environment: Mapping[str, str]) -> Pro
     except NotImplementedError:
         pid = spawn(setpgroup=0)
     # The new process has a /proc entry even if it has exited, because nothing has reaped it yet.
-    return Process(pid, _look_up(pid).birth)
+    return LocalProcess(pid, _look_up(pid).birth)
 
 
-def is_running(process: Process) -> bool:
+def is_running(process: LocalProcess) -> bool:
     """Return whether this process is alive; False for a zombie or a reused PID."""
     found = _look_up(process.pid)
     if found.birth != process.birth:
@@ -79,18 +79,18 @@ def is_running(process: Process) -> bool:
     return True
 
 
-def stop(process: Process, grace_seconds: float = 10.0) -> None:
+def stop(process: LocalProcess, grace_seconds: float = 10.0) -> None:
     """Stop the process with SIGTERM, and with SIGKILL after the grace period. A reused PID is never signalled."""
     _signal_and_wait(process, signal.SIGTERM, grace_seconds)
     _signal_and_wait(process, signal.SIGKILL, grace_seconds)
 
 
-def kill(process: Process) -> None:
+def kill(process: LocalProcess) -> None:
     """Kill the process with SIGKILL, to simulate a crash."""
     _signal_and_wait(process, signal.SIGKILL, 10.0)
 
 
-def resident_bytes(process: Process) -> int:
+def resident_bytes(process: LocalProcess) -> int:
     """Return the resident memory of the process in bytes, or 0 if it has exited."""
     if not is_running(process):
         return 0
@@ -112,7 +112,7 @@ def _inheritable_descriptors() -> list[int]:
     return inheritable
 
 
-def _signal_and_wait(process: Process, number: signal.Signals, seconds: float) -> None:
+def _signal_and_wait(process: LocalProcess, number: signal.Signals, seconds: float) -> None:
     if not is_running(process):
         return
     with suppress(ProcessLookupError):

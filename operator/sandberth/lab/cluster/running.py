@@ -155,7 +155,7 @@ class RunningPrograms:
         if not wait_until(check, READY_SECONDS):
             raise ProgramFailedError(name, f"is not ready after {READY_SECONDS:.0f} s", self._folder.log(name))
 
-    def _process(self, name: str) -> processes.Process:
+    def _process(self, name: str) -> processes.LocalProcess:
         process = self.state.processes.get(name)
         if process is None:
             raise ClusterError(f"the cluster has no program {name}, only {', '.join(self.state.processes)}")

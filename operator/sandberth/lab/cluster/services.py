@@ -31,7 +31,7 @@ from sandberth.lab.cluster.progress import Progress, QuietProgress
 from sandberth.lab.cluster.reported import unreported_nodes
 from sandberth.lab.cluster.running import ADDRESS_IN_USE, ports_of_all_clusters
 from sandberth.lab.cluster.scheduler import scheduler_command
-from sandberth.lab.cluster.state import Service
+from sandberth.lab.cluster.state import LocalService
 
 OPERATOR = "operator"
 REPORTER = "reporter"
@@ -193,7 +193,7 @@ def wait_until_reported(cluster: LocalCluster) -> None:
             raise ProgramFailedError(REPORTER, f"has not reported {', '.join(unreported_nodes(api)[:3])}", log)
 
 
-def _start(cluster: LocalCluster, name: str, arguments: list[str]) -> Service:
+def _start(cluster: LocalCluster, name: str, arguments: list[str]) -> LocalService:
     """Return the running service, starting it with these arguments if needed."""
     folder = ClusterFolder(cluster.directory)
     with locked(cluster.lock):
@@ -214,7 +214,9 @@ def _start(cluster: LocalCluster, name: str, arguments: list[str]) -> Service:
         return service
 
 
-def _spawn(cluster: LocalCluster, name: str, access: Path, arguments: list[str], former: Service | None) -> Service:
+def _spawn(
+    cluster: LocalCluster, name: str, access: Path, arguments: list[str], former: LocalService | None
+) -> LocalService:
     folder = ClusterFolder(cluster.directory)
     state = cluster.read_state()
     more = {OPERATOR: [_PAGE], SCORES: [_PAGE, _EXTENDER]}.get(name, [])
@@ -239,13 +241,13 @@ def _spawn(cluster: LocalCluster, name: str, access: Path, arguments: list[str],
     environment = processes.plain_environment(folder.directory)
     held.release()
     with postponed():  # Nothing would stop a program that is missing from the state file.
-        service = Service(processes.start(argv, folder.log(name), environment), port, arguments, page_port)
+        service = LocalService(processes.start(argv, folder.log(name), environment), port, arguments, page_port)
         state.services[name] = service
         state.write(folder.state)
     return service
 
 
-def _answers(cluster: LocalCluster, name: str, service: Service) -> bool:
+def _answers(cluster: LocalCluster, name: str, service: LocalService) -> bool:
     """Wait until the service responds to probes; False if its port is taken. Raises ProgramFailedError."""
     log = _log(cluster, name)
 
@@ -295,7 +297,7 @@ def _request(cluster: LocalCluster, name: str, path: str) -> tuple[int, str] | N
         connection.close()
 
 
-def _service(cluster: LocalCluster, name: str) -> Service:
+def _service(cluster: LocalCluster, name: str) -> LocalService:
     service = cluster.read_state().services.get(name)
     if service is None:
         option = " --scheduler" if name in {SCORES, SCHEDULER} else ""
@@ -303,7 +305,7 @@ def _service(cluster: LocalCluster, name: str) -> Service:
     return service
 
 
-def _running_service(cluster: LocalCluster, name: str) -> Service:
+def _running_service(cluster: LocalCluster, name: str) -> LocalService:
     service = _service(cluster, name)
     if not processes.is_running(service.process):
         raise ProgramFailedError(name, "is not running", _log(cluster, name))

@@ -6,7 +6,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Self
 
-from sandberth.lab.cluster.processes import Process
+from sandberth.lab.cluster.processes import LocalProcess
 
 
 class Kubelets(StrEnum):
@@ -34,13 +34,13 @@ class ClusterOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class Service:
+class LocalService:
     """A Sandberth process in a local cluster, with its arguments and probe port.
 
     `page_port` is the dashboard's port, or 0.
     """
 
-    process: Process
+    process: LocalProcess
     port: int
     arguments: list[str]
     page_port: int = 0
@@ -54,8 +54,8 @@ class ClusterState:
     programs_directory: str
     complete: bool = False
     ports: dict[str, int] = field(default_factory=dict)
-    processes: dict[str, Process] = field(default_factory=dict)
-    services: dict[str, Service] = field(default_factory=dict)
+    processes: dict[str, LocalProcess] = field(default_factory=dict)
+    services: dict[str, LocalService] = field(default_factory=dict)
 
     @property
     def used_ports(self) -> set[int]:
@@ -69,11 +69,11 @@ class ClusterState:
         try:
             stored = json.loads(path.read_text())
             stored["options"] = ClusterOptions(**stored["options"])
-            stored["processes"] = {name: Process(**each) for name, each in stored["processes"].items()}
+            stored["processes"] = {name: LocalProcess(**each) for name, each in stored["processes"].items()}
             # The "services" key is optional, because a state file from an older Sandberth version lacks it.
             services = stored.get("services", {}).items()
             stored["services"] = {
-                name: Service(**{**each, "process": Process(**each["process"])}) for name, each in services
+                name: LocalService(**{**each, "process": LocalProcess(**each["process"])}) for name, each in services
             }
             return cls(**stored)
         except (OSError, ValueError, KeyError, TypeError):

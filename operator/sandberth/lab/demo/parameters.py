@@ -15,7 +15,7 @@ SETTINGS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Parameters:
+class DemoParameters:
     """The settings of one demo. The defaults reproduce the benchmark of the article that Sandberth is based on."""
 
     count: int = 500  # The number of Sandboxes to create in each accounting mode.

@@ -6,8 +6,8 @@ from statistics import fmean
 from typing import Any
 
 from sandberth.core.wording import counted
-from sandberth.lab.demo.parameters import Parameters
-from sandberth.lab.demo.statistics import Outcome
+from sandberth.lab.demo.parameters import DemoParameters
+from sandberth.lab.demo.statistics import BurstResult
 from sandberth.lab.sim.figures import AXIS_COLOUR, TEXT_COLOUR, label_bars, saved_figure, style_axes
 
 # The Okabe-Ito palette is colour-blind safe.
@@ -15,7 +15,7 @@ _COLOURS = {"off": "#D55E00", "optimistic": "#0072B2", "reconciled": "#009E73"}
 _TITLES = {"off": "no accounting", "optimistic": "optimistic accounting", "reconciled": "ID reconciliation"}
 
 
-def save_plot(parameters: Parameters, outcomes: Sequence[Outcome], directory: Path) -> list[Path]:
+def save_plot(parameters: DemoParameters, outcomes: Sequence[BurstResult], directory: Path) -> list[Path]:
     """Write the plot as PNG and SVG and return their paths. Raises ImportError without matplotlib."""
     most = max(max(outcome.counts) for outcome in outcomes)
     paths = [directory / "demo.png", directory / "demo.svg"]
@@ -29,7 +29,7 @@ def save_plot(parameters: Parameters, outcomes: Sequence[Outcome], directory: Pa
     return paths
 
 
-def _headline(parameters: Parameters) -> str:
+def _headline(parameters: DemoParameters) -> str:
     seconds = parameters.count / parameters.rate
     return (
         f"{counted(parameters.count, 'Sandbox', 'Sandboxes')} started within {seconds:g} s "
@@ -38,7 +38,7 @@ def _headline(parameters: Parameters) -> str:
     )
 
 
-def _draw(panel: Any, outcome: Outcome, most: int) -> None:
+def _draw(panel: Any, outcome: BurstResult, most: int) -> None:
     colour = _COLOURS.get(outcome.setting, "#0072B2")
     positions = range(len(outcome.counts))
     panel.bar(positions, outcome.counts, width=0.78, color=colour, zorder=2)
@@ -54,7 +54,7 @@ def _draw(panel: Any, outcome: Outcome, most: int) -> None:
     style_axes(panel)
 
 
-def _write_mean(panel: Any, outcome: Outcome) -> None:
+def _write_mean(panel: Any, outcome: BurstResult) -> None:
     panel.annotate(
         "mean",
         (1, fmean(outcome.counts)),

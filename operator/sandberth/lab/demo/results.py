@@ -9,11 +9,11 @@ from typing import Any
 
 from sandberth import __version__
 from sandberth.lab.cluster.programs import kubernetes_version
-from sandberth.lab.demo.parameters import Parameters
-from sandberth.lab.demo.statistics import Outcome
+from sandberth.lab.demo.parameters import DemoParameters
+from sandberth.lab.demo.statistics import BurstResult
 
 
-def results(parameters: Parameters, outcomes: Sequence[Outcome], wrong: Sequence[str]) -> dict[str, Any]:
+def results(parameters: DemoParameters, outcomes: Sequence[BurstResult], wrong: Sequence[str]) -> dict[str, Any]:
     """Return the content of demo.json: the result of each accounting mode, the parameters and the versions."""
     return {
         "settings": {outcome.setting: outcome.as_json() for outcome in outcomes},

@@ -28,8 +28,8 @@ from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.places import clusters_directory, is_locked, locked
 from sandberth.lab.cluster.state import Kubelets
-from sandberth.lab.demo.parameters import SETTINGS, Parameters
-from sandberth.lab.demo.statistics import Outcome, failures
+from sandberth.lab.demo.parameters import SETTINGS, DemoParameters
+from sandberth.lab.demo.statistics import BurstResult, failures
 from sandberth.lab.demo.workload import (
     FOREIGN_NAMESPACE,
     NAMESPACE,
@@ -39,13 +39,13 @@ from sandberth.lab.demo.workload import (
     foreign_pods,
 )
 
-Show = Callable[[Outcome], None]
+Show = Callable[[BurstResult], None]
 _READY_SECONDS = 60.0
 _ON_REQUEST_SECONDS = 86_400  # With the longest interval, the reporter reports only when it is asked to.
 _RUNNING = Readiness(path=("phase",), value=names.Phase.RUNNING)
 
 
-def run_bursts(parameters: Parameters, display: Display, show: Show) -> tuple[list[Outcome], list[str]]:
+def run_bursts(parameters: DemoParameters, display: Display, show: Show) -> tuple[list[BurstResult], list[str]]:
     """Run the demo and return the outcomes and failures. `show` is called after each burst.
 
     An existing cluster of the same name is replaced. With `keep` the new one stays, with the last setting's Sandboxes.
@@ -58,7 +58,7 @@ def run_bursts(parameters: Parameters, display: Display, show: Show) -> tuple[li
     cluster = LocalCluster(parameters.cluster)
     wrong: list[str] = []
 
-    def run(cleanup: ExitStack) -> list[Outcome]:
+    def run(cleanup: ExitStack) -> list[BurstResult]:
         cluster.down_on(cleanup, display, lambda: bool(wrong))
         if cluster.directory.exists():
             with display.step(f"removing cluster {cluster.name} of an earlier run"):
@@ -79,7 +79,7 @@ def run_bursts(parameters: Parameters, display: Display, show: Show) -> tuple[li
             lock.unlink(missing_ok=True)
 
 
-def _run_all(parameters: Parameters, display: Display, show: Show) -> Iterator[Outcome]:
+def _run_all(parameters: DemoParameters, display: Display, show: Show) -> Iterator[BurstResult]:
     cluster = LocalCluster.up(
         parameters.cluster,
         nodes=parameters.nodes,
@@ -101,7 +101,7 @@ def _run_all(parameters: Parameters, display: Display, show: Show) -> Iterator[O
         yield run_cancellable(partial(_burst, cluster, parameters, setting, display, show))
 
 
-async def _prepare(cluster: LocalCluster, parameters: Parameters) -> None:
+async def _prepare(cluster: LocalCluster, parameters: DemoParameters) -> None:
     pods = foreign_pods(parameters)
     async with Client(cluster_access(cluster.kubeconfig)) as client:
         for namespace in (NAMESPACE, FOREIGN_NAMESPACE):
@@ -111,7 +111,9 @@ async def _prepare(cluster: LocalCluster, parameters: Parameters) -> None:
             await burst.require(burst.is_settled, _READY_SECONDS, "the foreign pods run")
 
 
-async def _burst(cluster: LocalCluster, parameters: Parameters, setting: str, display: Display, show: Show) -> Outcome:
+async def _burst(
+    cluster: LocalCluster, parameters: DemoParameters, setting: str, display: Display, show: Show
+) -> BurstResult:
     count = parameters.count
     rate = parameters.rate
     async with Client(cluster_access(cluster.kubeconfig)) as client:
@@ -133,7 +135,7 @@ async def _burst(cluster: LocalCluster, parameters: Parameters, setting: str, di
     return outcome
 
 
-async def _start_sandboxes(cluster: LocalCluster, parameters: Parameters, burst: Burst) -> None:
+async def _start_sandboxes(cluster: LocalCluster, parameters: DemoParameters, burst: Burst) -> None:
     for numbers in between_reports(parameters):
         if burst.records:
             placed = burst.recorder.counts["placed"]
@@ -152,11 +154,11 @@ async def _wait_while_progressing(burst: Burst, left: Callable[[], int]) -> bool
     return True
 
 
-def _outcome(setting: str, asked: int, burst: Burst, census: Census | None) -> Outcome:
+def _outcome(setting: str, asked: int, burst: Burst, census: Census | None) -> BurstResult:
     records = burst.records
     sandboxes = burst.watches.objects[0].store
     figures = node_figures(census, records, at_once=True)
-    return Outcome(
+    return BurstResult(
         setting=setting,
         nodes=tuple(figures["counts"]),
         counts=tuple(figures["counts"].values()),

@@ -13,7 +13,7 @@ EVEN_CV_ALLOCATED = 0.025
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class BurstResult:
     """The result of the burst in one accounting mode. Per-node values are in the order of `nodes`."""
 
     setting: str
@@ -45,7 +45,7 @@ class Outcome:
         }
 
 
-def failures(outcomes: Iterable[Outcome]) -> list[str]:
+def failures(outcomes: Iterable[BurstResult]) -> list[str]:
     """Return a message for each result that differs from what its accounting mode should achieve."""
     found: list[str] = []
     for outcome in outcomes:

@@ -8,7 +8,7 @@ from itertools import groupby
 from sandberth.core.quantity import format_cpu
 from sandberth.lab.burst.recorder import SeenObject, SeenPod
 from sandberth.lab.burst.resources import Body, pod, sandbox
-from sandberth.lab.demo.parameters import Parameters
+from sandberth.lab.demo.parameters import DemoParameters
 
 NAMESPACE = "demo"
 FOREIGN_NAMESPACE = "demo-others"
@@ -19,13 +19,13 @@ def demo_sandbox(name: str) -> Body:
     return sandbox(name, {"image": "busybox:1.36", "command": ["sleep", "infinity"], "resources": resources})
 
 
-def between_reports(parameters: Parameters) -> list[list[int]]:
+def between_reports(parameters: DemoParameters) -> list[list[int]]:
     """Return the numbers of a burst's Sandboxes, split where the nodes would report if the burst kept its rate."""
     per_interval = parameters.rate * parameters.interval_seconds
     return [list(numbers) for _, numbers in groupby(range(parameters.count), lambda number: number // per_interval)]
 
 
-def foreign_pods(parameters: Parameters) -> dict[str, Body]:
+def foreign_pods(parameters: DemoParameters) -> dict[str, Body]:
     """Return a Pod of random size for each node, by name."""
     rng = random.Random(parameters.seed)
     pods = {}

@@ -20,10 +20,10 @@ from sandberth.lab.sim.cpunode import CpuNode
 from sandberth.lab.sim.options import CpuWorkload
 from sandberth.lab.sim.placers import PodPlacer, SandboxPlacer
 from sandberth.lab.sim.replay import Replay
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 from sandberth.lab.sim.traces import Trace, generate_cpu_traces
 
-# The fields of `Settings` that this scenario can vary.
+# The fields of `SimulationSettings` that this scenario can vary.
 SHARED_SETTINGS = (
     "nodes",
     "duration",
@@ -37,7 +37,7 @@ SHARED_SETTINGS = (
 )
 
 
-class RunAs(StrEnum):
+class JobMode(StrEnum):
     SANDBOXES = "sandboxes"
     SANDBOXES_WITH_CEILING = "sandboxes+ceiling"
     QUARTER_PODS = "pods-quarter"
@@ -59,7 +59,7 @@ class _CpuFigures(NamedTuple):
 
 class _CpuReplay(Replay[CpuNode]):
     def __init__(
-        self, jobs: Sequence[Job], nodes: Sequence[CpuNode], run_as: RunAs, placer: SandboxPlacer | PodPlacer
+        self, jobs: Sequence[Job], nodes: Sequence[CpuNode], run_as: JobMode, placer: SandboxPlacer | PodPlacer
     ) -> None:
         self._coming = deque(jobs)
         self._nodes = {node.name: node for node in nodes}
@@ -122,33 +122,33 @@ class _CpuReplay(Replay[CpuNode]):
             self._last_finish_s = now_s
 
 
-def _requirements_of(kind: JobKind, run_as: RunAs) -> Requirements:
+def _requirements_of(kind: JobKind, run_as: JobMode) -> Requirements:
     size = kind.size
-    if run_as is RunAs.QUARTER_PODS:
+    if run_as is JobMode.QUARTER_PODS:
         return Requirements(size, Requests(size.cpu_millicores // 4, size.memory_bytes))
-    if run_as is RunAs.IDEAL_PODS:
+    if run_as is JobMode.IDEAL_PODS:
         return Requirements(size, Requests(kind.ideal_millicores, size.memory_bytes))
     requests = Requests(size.cpu_millicores, size.memory_bytes)
     return Requirements(size, requests, divides_cpu=True, namespace=kind.namespace)
 
 
 def _new_placer(
-    settings: Settings, cpu: CpuSettings, run_as: RunAs, nodes: Sequence[CpuNode], rng: Random
+    settings: SimulationSettings, cpu: CpuSettings, run_as: JobMode, nodes: Sequence[CpuNode], rng: Random
 ) -> SandboxPlacer | PodPlacer:
     allocatable = {node.name: NODE for node in nodes}
-    if run_as in {RunAs.QUARTER_PODS, RunAs.IDEAL_PODS}:
+    if run_as in {JobMode.QUARTER_PODS, JobMode.IDEAL_PODS}:
         return PodPlacer(allocatable, rng)
     [mode] = settings.accounting
-    ceiling_percent = cpu.ceiling_percent if run_as is RunAs.SANDBOXES_WITH_CEILING else 0
+    ceiling_percent = cpu.ceiling_percent if run_as is JobMode.SANDBOXES_WITH_CEILING else 0
     parameters = replace(settings.parameters(mode), memory_score=True, cpu_ceiling_percent=ceiling_percent)
     return SandboxPlacer(allocatable, parameters, rng)
 
 
 def replay_all(
-    settings: Settings, cpu: CpuSettings, progress: Callable[[float], None] = lambda _: None
+    settings: SimulationSettings, cpu: CpuSettings, progress: Callable[[float], None] = lambda _: None
 ) -> list[dict[str, Any]]:
     """Return the figures of each workload and each way to run it, as means over all runs."""
-    runs: dict[tuple[CpuWorkload, RunAs], list[_CpuFigures]] = defaultdict(list)
+    runs: dict[tuple[CpuWorkload, JobMode], list[_CpuFigures]] = defaultdict(list)
     cases = list(product(cpu.workloads, range(settings.repeat)))
     for done, (workload, number) in enumerate(cases, start=1):
         seed = f"{settings.seed}/{number}"
@@ -156,7 +156,7 @@ def replay_all(
         hidden = {f"node-{index}": hidden_millicores(workload, rng) for index in range(settings.nodes)}
         traces = cpu.traces or generate_cpu_traces(rng)
         jobs = JobGenerator(settings, traces, rng).generate(workload)
-        for run_as in RunAs:
+        for run_as in JobMode:
             nodes = [CpuNode(name, millicores) for name, millicores in hidden.items()]
             placer = _new_placer(settings, cpu, run_as, nodes, Random(f"{seed}/placement"))
             runs[workload, run_as].append(_CpuReplay(jobs, nodes, run_as, placer).run())
@@ -171,6 +171,6 @@ def _means(runs: Sequence[_CpuFigures]) -> dict[str, float]:
     return {name: round(fmean(getattr(run, name) for run in runs), 3) for name in _CpuFigures._fields}
 
 
-def parameters_as_json(settings: Settings, cpu: CpuSettings) -> dict[str, Any]:
+def parameters_as_json(settings: SimulationSettings, cpu: CpuSettings) -> dict[str, Any]:
     shared = {name: value for name, value in settings.as_json().items() if name in {"scenario", *SHARED_SETTINGS}}
     return shared | {"workload": [workload.value for workload in cpu.workloads], "cpu_ceiling": cpu.ceiling_percent}

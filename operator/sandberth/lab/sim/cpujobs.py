@@ -12,7 +12,7 @@ from sandberth.core.nodes.facts import Allocatable
 from sandberth.core.resources import Resources
 from sandberth.lab.sim.node import GIB
 from sandberth.lab.sim.options import CpuWorkload
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 from sandberth.lab.sim.traces import Trace
 
 STEP_SECONDS = 2
@@ -43,7 +43,7 @@ def hidden_millicores(workload: CpuWorkload, rng: Random) -> int:
 
 
 class JobGenerator:
-    def __init__(self, settings: Settings, agent_traces: Sequence[Trace], rng: Random) -> None:
+    def __init__(self, settings: SimulationSettings, agent_traces: Sequence[Trace], rng: Random) -> None:
         self._settings = settings
         self._rng = rng
         self._agent_demands = [_demand_of(trace) for trace in agent_traces]

@@ -10,7 +10,7 @@ from sandberth.lab.sim.distributions import MICROSECONDS
 from sandberth.lab.sim.lifecycle import Lifecycle
 from sandberth.lab.sim.measures import averaged
 from sandberth.lab.sim.nodeevents import NodeEvents
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 from sandberth.lab.sim.world import Tally, World
 
 Tick = Callable[[float], None]
@@ -26,7 +26,7 @@ class Moment:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class SimulationResult:
     """The result of one run; `counts` are the sandboxes of each node at the end."""
 
     mode: AccountingMode
@@ -46,7 +46,9 @@ class Outcome:
         return f"{self.mode}{'+locality' if self.image_locality else ''}{'+target' if self.target_load else ''}"
 
 
-def simulate(settings: Settings, mode: AccountingMode, run: int, tick: Tick | None = None) -> Outcome:
+def simulate(
+    settings: SimulationSettings, mode: AccountingMode, run: int, tick: Tick | None = None
+) -> SimulationResult:
     """Run one simulation. `tick` periodically receives the virtual time in seconds.
 
     A run ends after its duration. With unlimited lifetimes, it continues until every placed sandbox runs.
@@ -67,7 +69,7 @@ def simulate(settings: Settings, mode: AccountingMode, run: int, tick: Tick | No
 
     world.clock.run(round(settings.duration * MICROSECONDS), is_busy, tick)
     final = observer.sample()
-    return Outcome(
+    return SimulationResult(
         mode,
         run,
         averaged(observer.samples) if observer.samples else final,

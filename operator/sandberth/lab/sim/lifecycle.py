@@ -16,16 +16,16 @@ from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.preemption import Demand
 from sandberth.core.resources import Requests, Resources
 from sandberth.lab.sim.distributions import MICROSECONDS, Distribution
-from sandberth.lab.sim.node import GIB, Attempt, TrueNode
-from sandberth.lab.sim.pool import Pool, WarmPod
+from sandberth.lab.sim.node import GIB, SimulatedAttempt, TrueNode
+from sandberth.lab.sim.pool import SimulatedPool, WarmPod
 from sandberth.lab.sim.replica import Replica
-from sandberth.lab.sim.workload import Request, requests
+from sandberth.lab.sim.workload import SandboxRequest, requests
 from sandberth.lab.sim.world import World
 
 RETRY_US = 100_000
 NOWHERE: frozenset[str] = frozenset()
 # The Sandbox to place, the number of its next attempt, and the nodes that placement must skip.
-PendingRequest = tuple[Request, int, frozenset[str]]
+PendingRequest = tuple[SandboxRequest, int, frozenset[str]]
 
 
 class Lifecycle:
@@ -47,7 +47,7 @@ class Lifecycle:
         # With an autoscaler Sandboxes wait for a minute, and retrying them often would take most of a run's time.
         self._retry_us = MICROSECONDS if world.settings.autoscaler else RETRY_US
         self._claim_latencies = world.stream("claim latencies")
-        self.pool = None if world.settings.pool is None else Pool(world, world.settings.pool)
+        self.pool = None if world.settings.pool is None else SimulatedPool(world, world.settings.pool)
 
     def start(self) -> None:
         """Fill the warm pool, and schedule the arrival of the first simulated Sandbox."""
@@ -66,7 +66,7 @@ class Lifecycle:
         if (request := next(self._requests, None)) is not None:
             self._clock.at(request.at_us, self._request_arrived, request)
 
-    def _request_arrived(self, request: Request) -> None:
+    def _request_arrived(self, request: SandboxRequest) -> None:
         self._next_request()
         self._tally.asked += 1
         if request.image is not None and request.at_us >= self._measured_from_us:
@@ -76,16 +76,16 @@ class Lifecycle:
         else:
             self._place((request, 1, NOWHERE))
 
-    def _claim(self, request: Request, warm: WarmPod) -> None:
+    def _claim(self, request: SandboxRequest, warm: WarmPod) -> None:
         attempt_id = f"{request.number}.1"
         node = warm.node
-        attempt = Attempt(attempt_id, 1, request, 0, node, node.uid, replace(warm.pod, attempt_id=attempt_id))
+        attempt = SimulatedAttempt(attempt_id, 1, request, 0, node, node.uid, replace(warm.pod, attempt_id=attempt_id))
         node.assigned[attempt_id] = attempt
         self._tally.starting += 1
         attempt.answer_us = self._clock.now_us + self._settings.claim_latency.draw(self._claim_latencies)
         self._clock.at(attempt.answer_us, self._claim_answered, attempt)
 
-    def _claim_answered(self, attempt: Attempt) -> None:
+    def _claim_answered(self, attempt: SimulatedAttempt) -> None:
         attempt.answered = True
         self._world.replicas[attempt.owner].ledger.pod_claimed(attempt.pod)
         attempt.node.remove_warm(attempt.pod.pod_uid)
@@ -142,7 +142,7 @@ class Lifecycle:
             requirements.nominal,
             requirements.requests_at(self._settings.overcommit),
         )
-        attempt = Attempt(attempt_id, number, request, owner, node, node.uid, pod)
+        attempt = SimulatedAttempt(attempt_id, number, request, owner, node, node.uid, pod)
         node.assigned[attempt_id] = attempt
         node.need_cpu += request.cpu_millicores
         self._tally.starting += 1
@@ -166,7 +166,7 @@ class Lifecycle:
             )
         return requirements
 
-    def _place_again(self, attempt: Attempt, excluded: frozenset[str] = NOWHERE) -> None:
+    def _place_again(self, attempt: SimulatedAttempt, excluded: frozenset[str] = NOWHERE) -> None:
         self._tally.starting -= 1
         if attempt.deleting:
             self._tally.ended += 1
@@ -183,7 +183,7 @@ class Lifecycle:
 
     # --- what happens on the node ---
 
-    def _registered(self, attempt: Attempt) -> None:
+    def _registered(self, attempt: SimulatedAttempt) -> None:
         node = attempt.node
         request = attempt.request
         if attempt.lost:
@@ -208,7 +208,7 @@ class Lifecycle:
         else:
             self._wait_for_image(attempt, request.image)
 
-    def _wait_for_image(self, attempt: Attempt, image: str) -> None:
+    def _wait_for_image(self, attempt: SimulatedAttempt, image: str) -> None:
         node = attempt.node
         request = attempt.request
         disk = self._world.disks[attempt.node]
@@ -226,7 +226,7 @@ class Lifecycle:
         self._see_later(attempt, self._starting_seen)
         disk.acquire(image, start_pod)
 
-    def _run(self, attempt: Attempt) -> None:
+    def _run(self, attempt: SimulatedAttempt) -> None:
         request = attempt.request
         if self._watch is not None:
             self._see_later(attempt, self._running_seen)
@@ -235,7 +235,7 @@ class Lifecycle:
         if request.exit_us is not None:
             self._clock.after(request.exit_us, self._ended, attempt)
 
-    def _ended(self, attempt: Attempt) -> None:
+    def _ended(self, attempt: SimulatedAttempt) -> None:
         if not attempt.present:
             return
         attempt.present = False
@@ -251,7 +251,7 @@ class Lifecycle:
         else:
             node.unseen_ends[attempt.attempt_id] = attempt
 
-    def _leave(self, attempt: Attempt) -> None:
+    def _leave(self, attempt: SimulatedAttempt) -> None:
         node = attempt.node
         del node.assigned[attempt.attempt_id]
         node.need_cpu -= attempt.request.cpu_millicores
@@ -260,7 +260,7 @@ class Lifecycle:
 
     # --- what the operator learns and does ---
 
-    def _create_answered(self, attempt: Attempt) -> None:
+    def _create_answered(self, attempt: SimulatedAttempt) -> None:
         attempt.answered = True
         owner = self._world.replicas[attempt.owner]
         owner.ledger.create_answered(attempt.pod, 1)
@@ -272,18 +272,18 @@ class Lifecycle:
             owner.ledger.pod_observed(attempt.pod)
         self._world.compare(attempt.node)
 
-    def _shared(self, event: tuple[Attempt, Replica]) -> None:
+    def _shared(self, event: tuple[SimulatedAttempt, Replica]) -> None:
         attempt, other = event
         if not attempt.end_seen and not attempt.running_seen:
             other.ledger.pod_observed(replace(attempt.pod, starting=True))
             self._world.compare(attempt.node)
 
-    def _starting_seen(self, attempt: Attempt) -> None:
+    def _starting_seen(self, attempt: SimulatedAttempt) -> None:
         owner = self._world.replicas[attempt.owner]
         owner.ledger.pod_observed(replace(attempt.pod, starting=True))
         owner.image_seen(attempt, Presence.PULLING, self._clock.now_s)
 
-    def _running_seen(self, attempt: Attempt) -> None:
+    def _running_seen(self, attempt: SimulatedAttempt) -> None:
         if not attempt.end_seen:
             attempt.running_seen = True
             for replica in self._watchers(attempt):
@@ -292,7 +292,7 @@ class Lifecycle:
             if len(self._world.replicas) > 1:
                 self._world.compare(attempt.node)
 
-    def _end_seen(self, attempt: Attempt) -> None:
+    def _end_seen(self, attempt: SimulatedAttempt) -> None:
         if attempt.end_seen:
             return
         self.forget(attempt)
@@ -302,7 +302,7 @@ class Lifecycle:
         elif attempt.lost:
             self._place_again(attempt)
 
-    def forget(self, attempt: Attempt) -> None:
+    def forget(self, attempt: SimulatedAttempt) -> None:
         """Mark the attempt's Pod as ended in every operator replica that watches it."""
         attempt.end_seen = True
         attempt.node.unseen_ends.pop(attempt.attempt_id, None)
@@ -315,7 +315,7 @@ class Lifecycle:
         for attempt in [a for a in node.unseen_ends.values() if a.answered and a.attempt_id not in listed]:
             self._end_seen(attempt)
 
-    def _delete(self, attempt: Attempt) -> None:
+    def _delete(self, attempt: SimulatedAttempt) -> None:
         if not attempt.answered:
             self._clock.at(attempt.answer_us, self._delete, attempt)
             return
@@ -325,7 +325,7 @@ class Lifecycle:
         self._clock.after(attempt.request.delete_us * 9 // 10, self._ended, attempt)
         self._clock.after(attempt.request.delete_us, self._delete_answered, attempt)
 
-    def _delete_answered(self, attempt: Attempt) -> None:
+    def _delete_answered(self, attempt: SimulatedAttempt) -> None:
         if attempt.end_seen or attempt.lost:
             return
         self._world.replicas[attempt.owner].ledger.delete_answered(attempt.attempt_id)
@@ -333,14 +333,14 @@ class Lifecycle:
             self._end_seen(attempt)
         self._world.compare(attempt.node)
 
-    def lose(self, attempt: Attempt) -> None:
+    def lose(self, attempt: SimulatedAttempt) -> None:
         """Mark the attempt's Pod as lost because its node failed. The operator does not know this yet."""
         self._tally.failed += 1
         self._tally.starting += attempt.present
         attempt.present = False
         attempt.lost = True
 
-    def node_lost(self, attempts: list[Attempt]) -> None:
+    def node_lost(self, attempts: list[SimulatedAttempt]) -> None:
         """Place the sandboxes of a deleted Node again, each as soon as its Pod's create request has a response."""
         for attempt in attempts:
             if not attempt.lost:
@@ -350,13 +350,13 @@ class Lifecycle:
             else:
                 attempt.orphaned = True
 
-    def _watchers(self, attempt: Attempt) -> list[Replica]:
+    def _watchers(self, attempt: SimulatedAttempt) -> list[Replica]:
         replicas = self._world.replicas
         if len(replicas) == 1 or self._settings.share_delay is not None:
             return replicas
         return [replicas[attempt.owner]]
 
-    def _see_later(self, attempt: Attempt, see: Callable[[Attempt], None]) -> None:
+    def _see_later(self, attempt: SimulatedAttempt, see: Callable[[SimulatedAttempt], None]) -> None:
         """Schedule a watch event, preserving the order of the Pod's events."""
         assert self._watch is not None  # noqa: S101
         at_us = max(self._clock.now_us + self._watch.draw(self._watch_delays), attempt.shown_at_us)

@@ -21,11 +21,11 @@ from sandberth.lab.sim.node import GIB, MANY_PODS
 from sandberth.lab.sim.options import MemorySize
 from sandberth.lab.sim.placers import ReplayedPod, SandboxPlacer
 from sandberth.lab.sim.replay import Replay
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 from sandberth.lab.sim.traces import Trace, generate_traces
 
 MIB = 2**20
-# The fields of `Settings` that this scenario can vary.
+# The fields of `SimulationSettings` that this scenario can vary.
 SHARED_SETTINGS = (
     "nodes",
     "node_cpu",
@@ -99,7 +99,7 @@ class _MemoryReplay(Replay[_Node]):
 
     def __init__(
         self,
-        settings: Settings,
+        settings: SimulationSettings,
         memory: MemorySettings,
         size: MemorySize,
         mode: AccountingMode,
@@ -192,7 +192,7 @@ class _MemoryReplay(Replay[_Node]):
 
 
 def replay_all(
-    settings: Settings, memory: MemorySettings, progress: Callable[[float], None] = lambda _: None
+    settings: SimulationSettings, memory: MemorySettings, progress: Callable[[float], None] = lambda _: None
 ) -> list[dict[str, Any]]:
     """Return the figures of each accounting mode and size. Counts are sums over all runs."""
     cases = [(mode, size) for mode in settings.accounting for size in memory.sizes]
@@ -218,7 +218,7 @@ def replay_all(
     return results
 
 
-def parameters_as_json(settings: Settings, memory: MemorySettings) -> dict[str, Any]:
+def parameters_as_json(settings: SimulationSettings, memory: MemorySettings) -> dict[str, Any]:
     shared = {name: value for name, value in settings.as_json().items() if name in {"scenario", *SHARED_SETTINGS}}
     return shared | {
         "memory": [str(size) for size in memory.sizes],

@@ -7,19 +7,19 @@ from sandberth.core.nodes.facts import Allocatable, NodeFacts
 from sandberth.core.nodes.images import ImageUse
 from sandberth.core.nodes.report import Report
 from sandberth.core.resources import ZERO, Requests, Resources
-from sandberth.lab.sim.workload import Request
+from sandberth.lab.sim.workload import SandboxRequest
 
 GIB = 1024**3
 MANY_PODS = 1_000_000
 
 
 @dataclass(slots=True, eq=False)
-class Attempt:
+class SimulatedAttempt:
     """One try to run a sandbox on a node, with the Pod's real state and what the operator has seen of it."""
 
     attempt_id: str
     number: int
-    request: Request
+    request: SandboxRequest
     owner: int  # The index of the operator replica that chose the node.
     node: "TrueNode"
     node_uid: str
@@ -61,8 +61,8 @@ class TrueNode:
     warm: dict[str, Resources] = field(default_factory=dict)
     present: dict[str, Resources] = field(default_factory=dict)
     # The attempts whose Pod is running on the simulated node or may still be created there.
-    assigned: dict[str, Attempt] = field(default_factory=dict)
-    unseen_ends: dict[str, Attempt] = field(default_factory=dict)
+    assigned: dict[str, SimulatedAttempt] = field(default_factory=dict)
+    unseen_ends: dict[str, SimulatedAttempt] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.need_cpu = self.noise_millicores

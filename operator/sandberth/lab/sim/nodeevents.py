@@ -3,7 +3,7 @@
 from sandberth.core.nodes.report import Report
 from sandberth.lab.sim.distributions import MICROSECONDS
 from sandberth.lab.sim.lifecycle import Lifecycle
-from sandberth.lab.sim.node import Attempt, TrueNode
+from sandberth.lab.sim.node import SimulatedAttempt, TrueNode
 from sandberth.lab.sim.world import World
 
 # A pulled image appears in the Node's status up to 40 s late. The kubelet lists the node's images every 30 s, and
@@ -98,7 +98,7 @@ class NodeEvents:
 
     def _notice(self, node: TrueNode) -> None:
         """Let the operator see that the Node is gone, and schedule a new Node of that name after the repair."""
-        lost: list[Attempt] = list(node.assigned.values())
+        lost: list[SimulatedAttempt] = list(node.assigned.values())
         for replica in self._world.replicas:
             replica.node_vanished(node)
         node.assigned = {}

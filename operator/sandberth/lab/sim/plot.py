@@ -8,10 +8,10 @@ from typing import Any
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.wording import counted
 from sandberth.lab.sim.autoscaler import Scan
-from sandberth.lab.sim.engine import Outcome
+from sandberth.lab.sim.engine import SimulationResult
 from sandberth.lab.sim.figures import AXIS_COLOUR, TEXT_COLOUR, label_bars, saved_figure, style_axes
 from sandberth.lab.sim.runs import autoscaler_result, image_result
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 
 # The Okabe-Ito palette is colour-blind safe.
 _COLOURS = {
@@ -31,7 +31,7 @@ MAX_BARS = 200
 MAX_POINTS = 120
 
 
-def save_plot(settings: Settings, outcomes: Sequence[Outcome], path: Path) -> None:
+def save_plot(settings: SimulationSettings, outcomes: Sequence[SimulationResult], path: Path) -> None:
     """Plot the first run of each accounting mode. Raises ImportError without matplotlib, OSError on write errors."""
     shown = [outcome for outcome in outcomes if outcome.run == 0]
     # Keeping text as text instead of outlines shrinks the SVG to a third.
@@ -58,18 +58,18 @@ def save_plot(settings: Settings, outcomes: Sequence[Outcome], path: Path) -> No
         figure.suptitle(_headline(settings), fontsize=10, color=TEXT_COLOUR)
 
 
-def _headline(settings: Settings) -> str:
+def _headline(settings: SimulationSettings) -> str:
     reports = "no reports" if settings.heartbeat is None else f"reports every {settings.heartbeat} s"
     compared = settings.sample_size or "all"
     nodes = counted(settings.nodes, "node")
     return f"{settings.scenario}: {nodes}, {settings.duration:g} s, {reports}, K={compared}"
 
 
-def _colour(outcome: Outcome) -> str:
+def _colour(outcome: SimulationResult) -> str:
     return (_VARIANT_COLOURS if outcome.image_locality or outcome.target_load else _COLOURS)[outcome.mode]
 
 
-def _draw_image_results(panels: Any, outcomes: Sequence[Outcome]) -> None:
+def _draw_image_results(panels: Any, outcomes: Sequence[SimulationResult]) -> None:
     results = [image_result([outcome]) for outcome in outcomes]
     measures = (
         ("image pulls", "{:,.0f}", [result["pulls"] for result in results]),
@@ -86,7 +86,7 @@ def _draw_image_results(panels: Any, outcomes: Sequence[Outcome]) -> None:
     panels[0].invert_yaxis()
 
 
-def _draw_scaling(panels: Any, outcomes: Sequence[Outcome]) -> None:
+def _draw_scaling(panels: Any, outcomes: Sequence[SimulationResult]) -> None:
     above, below = panels
     for outcome in outcomes:
         result = autoscaler_result([outcome])
@@ -116,7 +116,7 @@ def _smoothed(scans: Sequence[Scan]) -> list[list[float]]:
     return [[(each - scans[0].seconds) / 3600 for each in seconds], *others]
 
 
-def _draw_counts(panel: Any, outcome: Outcome) -> None:
+def _draw_counts(panel: Any, outcome: SimulationResult) -> None:
     counts: Sequence[int] = outcome.counts
     if len(counts) > MAX_BARS:
         counts = [sorted(counts, reverse=True)[len(counts) * i // MAX_BARS] for i in range(MAX_BARS)]
@@ -131,7 +131,7 @@ def _draw_counts(panel: Any, outcome: Outcome) -> None:
     style_axes(panel)
 
 
-def _draw_history(panel: Any, outcomes: Sequence[Outcome]) -> None:
+def _draw_history(panel: Any, outcomes: Sequence[SimulationResult]) -> None:
     """Plot the variation of the nodes' allocated CPU over time. Every second line is dashed, as lines may overlap."""
     for number, outcome in enumerate(outcomes):
         # Do not plot the first 3 % of the simulated time, because the large relative imbalance between nearly empty

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from sandberth.core.accounting.ledger import PodAllocation
 from sandberth.core.placement.fit import Requirements
-from sandberth.core.placement.preemption import Demand, Plan
+from sandberth.core.placement.preemption import Demand, PreemptionPlan
 from sandberth.core.resources import Requests, Resources
 from sandberth.lab.sim.node import GIB, TrueNode
 from sandberth.lab.sim.world import World
@@ -29,7 +29,7 @@ class WarmPod(NamedTuple):
     pod: PodAllocation
 
 
-class Pool:
+class SimulatedPool:
     """The warm pool of a simulation run. It supports only one operator replica."""
 
     def __init__(self, world: World, size: int) -> None:
@@ -82,7 +82,7 @@ class Pool:
 
         The pool puts no new Pods on the nodes kept for those sandboxes until `preempt` is called again.
         """
-        plan = Plan(self._replica.fleet, self._settings.parameters(self._world.mode), now_s=self._clock.now_s)
+        plan = PreemptionPlan(self._replica.fleet, self._settings.parameters(self._world.mode), now_s=self._clock.now_s)
         for demand in demands:
             plan.add(demand)
         self._kept = plan.kept

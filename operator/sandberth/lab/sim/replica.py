@@ -13,7 +13,7 @@ from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.request import Offer, Request
-from sandberth.lab.sim.node import Attempt, TrueNode
+from sandberth.lab.sim.node import SimulatedAttempt, TrueNode
 
 
 class Replica:
@@ -59,11 +59,11 @@ class Replica:
         decision = choose(Request(self.fleet, requirements, self._parameters, self._rng, now_s, offer=offer))
         return None if decision.chosen is None else decision.chosen.node.facts.name
 
-    def pod_ended(self, attempt: Attempt) -> None:
+    def pod_ended(self, attempt: SimulatedAttempt) -> None:
         """Record in the ledger that the attempt's Pod was deleted or has terminated."""
         self.ledger.pod_ended(attempt.pod.pod_uid, attempt.attempt_id, attempt.pod.node_name)
 
-    def image_seen(self, attempt: Attempt, presence: Presence | None, now_s: float) -> None:
+    def image_seen(self, attempt: SimulatedAttempt, presence: Presence | None, now_s: float) -> None:
         """Record what the attempt's Pod now shows about its image. A `presence` of None means that the Pod is gone."""
         if attempt.request.image is None:
             return

@@ -13,19 +13,21 @@ from typing import Any
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.lab.sim.autoscaler import SCAN_SECONDS
 from sandberth.lab.sim.distributions import MICROSECONDS
-from sandberth.lab.sim.engine import Outcome, simulate
+from sandberth.lab.sim.engine import SimulationResult, simulate
 from sandberth.lab.sim.measures import percentiles, summary
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 
 Progress = Callable[[float], None]  # A progress callback. Its argument is the fraction of the work that is done.
-Task = tuple[Settings, AccountingMode, int]
+Task = tuple[SimulationSettings, AccountingMode, int]
 
 # A simulation of fewer Sandboxes than this, over all runs, is faster without worker processes.
 WORTH_A_PROCESS = 30_000
 DECIMALS = 6
 
 
-def run_all(settings: Settings, workers: int | None = None, progress: Progress = lambda _: None) -> list[Outcome]:
+def run_all(
+    settings: SimulationSettings, workers: int | None = None, progress: Progress = lambda _: None
+) -> list[SimulationResult]:
     """Execute all simulation runs and return their outcomes, ordered by accounting mode, variant and run."""
     tasks: list[Task] = [
         (variant, mode, run)
@@ -43,8 +45,8 @@ def run_all(settings: Settings, workers: int | None = None, progress: Progress =
 
 @contextmanager
 def _results(
-    settings: Settings, tasks: list[Task], workers: int | None, progress: Progress
-) -> Iterator[Iterator[Outcome]]:
+    settings: SimulationSettings, tasks: list[Task], workers: int | None, progress: Progress
+) -> Iterator[Iterator[SimulationResult]]:
     workers = min(workers or _usable_cpus(), len(tasks))
     if workers == 1 or settings.expected_sandboxes * len(tasks) < WORTH_A_PROCESS:
         yield _run_sequentially(tasks, progress)
@@ -59,11 +61,11 @@ def _usable_cpus() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
-def _run(task: Task) -> Outcome:
+def _run(task: Task) -> SimulationResult:
     return simulate(*task)
 
 
-def _run_sequentially(tasks: list[Task], progress: Progress) -> Iterator[Outcome]:
+def _run_sequentially(tasks: list[Task], progress: Progress) -> Iterator[SimulationResult]:
     for number, task in enumerate(tasks):
         duration = task[0].duration
 
@@ -73,7 +75,7 @@ def _run_sequentially(tasks: list[Task], progress: Progress) -> Iterator[Outcome
         yield simulate(*task, tick)
 
 
-def as_json(settings: Settings, outcomes: list[Outcome]) -> dict[str, Any]:
+def as_json(settings: SimulationSettings, outcomes: list[SimulationResult]) -> dict[str, Any]:
     labels = dict.fromkeys(outcome.label for outcome in outcomes)
     by_label = {label: [outcome for outcome in outcomes if outcome.label == label] for label in labels}
     return {
@@ -89,7 +91,7 @@ def as_json(settings: Settings, outcomes: list[Outcome]) -> dict[str, Any]:
     }
 
 
-def _result(runs: list[Outcome]) -> dict[str, Any]:
+def _result(runs: list[SimulationResult]) -> dict[str, Any]:
     first = runs[0]
     result: dict[str, Any] = {
         name: {
@@ -107,7 +109,7 @@ def _result(runs: list[Outcome]) -> dict[str, Any]:
     }
 
 
-def image_result(runs: list[Outcome]) -> dict[str, Any]:
+def image_result(runs: list[SimulationResult]) -> dict[str, Any]:
     """Return the mean number of pulls in a run, and how long the measured Sandboxes of all runs waited to start."""
     waits_us = [each for run in runs for each in run.tally.waits_us]
     mean = round(sum(waits_us) / len(waits_us) / MICROSECONDS, DECIMALS) if waits_us else None
@@ -119,7 +121,7 @@ def image_result(runs: list[Outcome]) -> dict[str, Any]:
     }
 
 
-def autoscaler_result(runs: list[Outcome]) -> dict[str, float]:
+def autoscaler_result(runs: list[SimulationResult]) -> dict[str, float]:
     """Return the mean node-hours of a run, those that its Sandboxes fill, and the busiest node's mean load."""
     scans = [scan for run in runs for scan in run.scans]
     hours = SCAN_SECONDS / 3600 / len(runs)
@@ -133,7 +135,7 @@ def autoscaler_result(runs: list[Outcome]) -> dict[str, float]:
     }
 
 
-def _pool_result(runs: list[Outcome]) -> dict[str, Any]:
+def _pool_result(runs: list[SimulationResult]) -> dict[str, Any]:
     seconds = [each / MICROSECONDS for run in runs for each in run.tally.start_us.values()]
     return {
         "hits": sum(run.tally.hits for run in runs),

@@ -5,7 +5,7 @@ from typing import Any
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.placement.sampling import Sampler
 from sandberth.lab.sim.distributions import Distribution, fixed
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 from sandberth.lab.sim.workload import DAY_SECONDS, FIRST_MIDNIGHT_SECONDS
 
 # At 400 % overcommitment a Pod requests a quarter of its size. If it used all of it, a node would be busy long before
@@ -119,4 +119,4 @@ _DIFFERENCES: dict[str, dict[str, Any]] = {
         "projected_usage": True,
     },
 }
-SCENARIOS = {name: Settings(scenario=name, **differences) for name, differences in _DIFFERENCES.items()}
+SCENARIOS = {name: SimulationSettings(scenario=name, **differences) for name, differences in _DIFFERENCES.items()}

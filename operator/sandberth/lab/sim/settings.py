@@ -21,7 +21,7 @@ _CLAIM = fixed(0.015)
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class SimulationSettings:
     """The settings of a simulation, which runs each mode in `accounting` on the same `repeat` workloads."""
 
     scenario: str = "article"
@@ -83,7 +83,7 @@ class Settings:
     autoscaler: bool = False  # With an autoscaler, a run begins with one node, and `nodes` is the most that it gets.
 
     @property
-    def variants(self) -> list["Settings"]:
+    def variants(self) -> list["SimulationSettings"]:
         """The settings for each value of `image_locality` or `target_load` that the simulation compares."""
         if self.autoscaler and self.target_load:
             return [replace(self, target_load=0), self]

@@ -9,7 +9,7 @@ from itertools import accumulate, count, repeat, takewhile
 from random import Random
 
 from sandberth.lab.sim.distributions import MICROSECONDS, Distribution
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 
 DAY_SECONDS = 86_400
 FIRST_MIDNIGHT_SECONDS = 16 * 3600
@@ -21,7 +21,7 @@ def stream(seed: int, run: int, name: str) -> Random:
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class SandboxRequest:
     """A request for one sandbox. Times are in microseconds, and None means never."""
 
     number: int
@@ -34,7 +34,7 @@ class Request:
     image: str | None
 
 
-def requests(settings: Settings, run: int) -> Iterator[Request]:
+def requests(settings: SimulationSettings, run: int) -> Iterator[SandboxRequest]:
     """Yield the sandbox requests of one run in order of arrival."""
     sizes = stream(settings.seed, run, "sizes")
     latencies = stream(settings.seed, run, "latencies")
@@ -47,7 +47,7 @@ def requests(settings: Settings, run: int) -> Iterator[Request]:
         lifetime_us = None if settings.lifetime.is_zero else max(1, settings.lifetime.draw(lifetimes))
         if settings.max_lifetime is not None:
             lifetime_us = int(min(lifetime_us or math.inf, settings.max_lifetime * MICROSECONDS))
-        yield Request(
+        yield SandboxRequest(
             number,
             at_us,
             choices[int(sizes.random() * len(choices))],
@@ -59,7 +59,7 @@ def requests(settings: Settings, run: int) -> Iterator[Request]:
         )
 
 
-def _images(settings: Settings, run: int) -> Iterator[str | None]:
+def _images(settings: SimulationSettings, run: int) -> Iterator[str | None]:
     """Return an endless series of random images. The image of rank r has the weight 1 / (r + 10)."""
     if not settings.images:
         return repeat(None)
@@ -72,7 +72,7 @@ def _images(settings: Settings, run: int) -> Iterator[str | None]:
     return (rng.choices(names, cum_weights=weights)[0] for _ in count())
 
 
-def _groups(settings: Settings, rng: Random) -> Iterator[tuple[int, int]]:
+def _groups(settings: SimulationSettings, rng: Random) -> Iterator[tuple[int, int]]:
     """Return the arrival time and the size of each group of Sandboxes, in order of arrival."""
     burst = [
         (
@@ -84,7 +84,7 @@ def _groups(settings: Settings, rng: Random) -> Iterator[tuple[int, int]]:
     return heapq.merge(burst, zip(_steady_times(settings, rng), repeat(settings.group_size)))
 
 
-def _steady_times(settings: Settings, rng: Random) -> Iterator[int]:
+def _steady_times(settings: SimulationSettings, rng: Random) -> Iterator[int]:
     rate = settings.sandboxes_per_second / settings.group_size
     end_us = round(settings.duration * MICROSECONDS)
     if not rate:
@@ -100,7 +100,7 @@ def _share_of_peak(at_us: int) -> float:
     return 0.6 - 0.4 * math.cos(math.tau * (at_us / MICROSECONDS - FIRST_MIDNIGHT_SECONDS) / DAY_SECONDS)
 
 
-def _exit_us(settings: Settings, lifetime_us: int | None, at_us: int, rng: Random) -> int | None:
+def _exit_us(settings: SimulationSettings, lifetime_us: int | None, at_us: int, rng: Random) -> int | None:
     """Return how long a sandbox runs before it exits by itself, or None if it does not."""
     ends = rng.random() < settings.self_exit
     share = rng.random()

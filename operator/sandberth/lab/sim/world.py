@@ -9,7 +9,7 @@ from sandberth.lab.sim.disk import Disk
 from sandberth.lab.sim.distributions import MICROSECONDS
 from sandberth.lab.sim.node import TrueNode
 from sandberth.lab.sim.replica import Replica
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 from sandberth.lab.sim.workload import stream
 
 
@@ -42,7 +42,7 @@ class Tally:
 class World:
     """The state that all parts of one simulation run share."""
 
-    def __init__(self, settings: Settings, mode: AccountingMode, run: int) -> None:
+    def __init__(self, settings: SimulationSettings, mode: AccountingMode, run: int) -> None:
         self.settings = settings
         self.mode = mode
         self.run = run

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.root import app
-from sandberth.control.dashboard.page import Page
+from sandberth.control.dashboard.page import DashboardService
 from sandberth.control.dashboard.pagedata import Queues
 from sandberth.control.nodes.metrics import exposition
 from sandberth.control.scheduling.requirements import requirements_of
@@ -149,7 +149,7 @@ def test_top_and_explain_mark_spare_nodes_only_with_a_target_load(cluster: Clust
 def test_dashboard_and_metrics_count_warm_pods_separately_from_sandboxes(cluster: Cluster) -> None:
     state = cluster.snapshot().state
 
-    page = json.loads(Page(state, role=str, leader=str, queues=lambda: Queues(0, 0)).compose())
+    page = json.loads(DashboardService(state, role=str, leader=str, queues=lambda: Queues(0, 0)).compose())
     metrics = exposition(state.fleet, 0, state.flags.parameters)
 
     row = dict(zip(page["nodes"]["fields"], page["nodes"]["rows"][0], strict=True))

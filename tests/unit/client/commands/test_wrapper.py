@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandberth import CwdUnavailable, ExecError, ExecInterrupted, ExecTimeout, OutputTooLarge, UserUnavailable
-from sandberth.client.commands.reports import End, Start, StreamReader
+from sandberth.client.commands.reports import End, StartReport, StreamReader
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
 START = b"\x1etokenstart 7 8 1.25\x1e"
@@ -37,7 +37,7 @@ def test_exec_separates_command_output_from_its_start_and_end_markers_however_th
     pieces = [reader.feed(stream[start : start + size]) for start in range(0, len(stream), size)]
 
     assert (b"".join(pieces), reader.before_start) == (output, b"warning")
-    assert (reader.start, reader.end) == (Start(7, 8, 1.25), End(3, 42.5, is_shell_reusable=False))
+    assert (reader.start, reader.end) == (StartReport(7, 8, 1.25), End(3, 42.5, is_shell_reusable=False))
 
 
 def test_exec_does_not_hold_back_output_that_cannot_be_the_start_of_its_end_of_command_marker():

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sandberth.control.cache.flags import FlagSource
-from sandberth.control.dashboard.page import Page
+from sandberth.control.dashboard.page import DashboardService
 from sandberth.control.dashboard.pagedata import Queues
 from sandberth.flags import INSTALLED_ANNOTATION
 from sandberth.kube import names
@@ -145,7 +145,7 @@ async def test_operator_counts_invalid_and_unknown_keys_of_the_flags_configmap_u
 async def test_dashboard_shows_invalid_values_and_unknown_keys_until_they_are_corrected(
     harness: Harness, source: FlagSource
 ) -> None:
-    page = Page(harness.state, role=str, leader=str, queues=lambda: Queues(0, 0))
+    page = DashboardService(harness.state, role=str, leader=str, queues=lambda: Queues(0, 0))
 
     source.observe(a_configmap(5, best_of_k_memory_score="enabled", alpha="70"))
     shown = json.loads(page.compose())["ignoredFlags"]
@@ -166,7 +166,7 @@ async def test_fraction_for_a_percentage_gets_advice_beside_the_released_message
 
 
 async def test_dashboard_shows_installed_values_as_defaults_and_why_a_flag_is_inactive(harness, source) -> None:
-    page = Page(harness.state, role=str, leader=str, queues=lambda: Queues(0, 0))
+    page = DashboardService(harness.state, role=str, leader=str, queues=lambda: Queues(0, 0))
     source.installed_lines = "best-of-k-alpha=7"
 
     source.observe(a_configmap(5, best_of_k_memory_score="true"))

@@ -8,7 +8,7 @@ import pytest
 
 from sandberth.control.dashboard import rows as module
 from sandberth.control.dashboard.history import ImbalanceHistory, Spread, shares_of, spread_of
-from sandberth.control.dashboard.pagedata import Process, Queues, snapshot
+from sandberth.control.dashboard.pagedata import Queues, ServingProcess, snapshot
 from sandberth.control.dashboard.rows import Row, Rows
 from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.core.accounting.account import Account
@@ -31,7 +31,7 @@ from tests.support.builders import (
     some_requests,
 )
 
-PROCESS = Process("1.2.3", "life-1", "leading", "", 7)
+PROCESS = ServingProcess("1.2.3", "life-1", "leading", "", 7)
 
 
 def rows_of(fleet: Fleet, now_s: float = NOW_S) -> dict[str, Row]:

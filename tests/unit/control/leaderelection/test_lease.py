@@ -2,7 +2,16 @@
 
 import pytest
 
-from sandberth.control.leaderelection.candidate import LeaseCandidate, Leave, Read, Record, Sleep, Step, Timing, Write
+from sandberth.control.leaderelection.candidate import (
+    LeaseCandidate,
+    LeaseRecord,
+    Leave,
+    Read,
+    Sleep,
+    Step,
+    Timing,
+    Write,
+)
 
 TIMING = Timing(15.0)
 
@@ -11,8 +20,8 @@ def a_candidate(identity: str = "me") -> LeaseCandidate:
     return LeaseCandidate(identity, TIMING)
 
 
-def a_record(version: int = 1, holder: str = "other", duration: float = 15.0) -> Record:
-    return Record(str(version), holder, duration)
+def a_record(version: int = 1, holder: str = "other", duration: float = 15.0) -> LeaseRecord:
+    return LeaseRecord(str(version), holder, duration)
 
 
 def a_leader(at_s: float = 100.0) -> LeaseCandidate:
@@ -22,7 +31,7 @@ def a_leader(at_s: float = 100.0) -> LeaseCandidate:
     return candidate
 
 
-def step_after_reading(candidate: LeaseCandidate, record: Record | None, now_s: float) -> Step:
+def step_after_reading(candidate: LeaseCandidate, record: LeaseRecord | None, now_s: float) -> Step:
     """Let the election candidate read the Lease `record`, and return the candidate's next step."""
     step = candidate.advance(now_s)
     assert step == Read(), step
@@ -38,7 +47,7 @@ def test_first_step_of_a_replica_in_leader_election_is_to_read_the_lease() -> No
 
 
 @pytest.mark.parametrize("record", [None, a_record(holder="")])
-def test_election_candidate_acquires_a_missing_or_released_lease_immediately(record: Record | None) -> None:
+def test_election_candidate_acquires_a_missing_or_released_lease_immediately(record: LeaseRecord | None) -> None:
     assert step_after_reading(a_candidate(), record, 50.0) == Write(record)
 
 

@@ -12,7 +12,7 @@ from sandberth.core.accounting.profiles import CPU
 from sandberth.core.accounting.usage import expected_usage
 from sandberth.core.nodes.constraints import Constraints
 from sandberth.core.placement.parameters import Parameters
-from sandberth.core.placement.preemption import Demand, Plan
+from sandberth.core.placement.preemption import Demand, PreemptionPlan
 from sandberth.kube import names
 from sandberth.kube.resources.poddecoding import convert_pod
 from tests.long.prove.sums import verify_sums
@@ -97,7 +97,7 @@ def test_burst_of_warm_pod_claims_balances_node_load_without_waiting_for_a_repor
 )
 def test_preemption_deletes_only_as_many_warm_pods_as_the_new_sandbox_needs(demand, victims):
     fleet = fleet_with(a=8, b=7)
-    plan = Plan(fleet, EXACT, now_s=NOW_S)
+    plan = PreemptionPlan(fleet, EXACT, now_s=NOW_S)
 
     plan.add(demand)
 
@@ -108,7 +108,7 @@ def test_preemption_deletes_only_as_many_warm_pods_as_the_new_sandbox_needs(dema
 
 @pytest.mark.parametrize("leaving", ["a-3", "b-3"])
 def test_preemption_prefers_a_warm_pod_that_is_already_being_deleted(leaving):
-    plan = Plan(fleet_with(a=8, b=8), EXACT, {leaving}, now_s=NOW_S)
+    plan = PreemptionPlan(fleet_with(a=8, b=8), EXACT, {leaving}, now_s=NOW_S)
 
     plan.add(Demand(some_requirements()))
 
@@ -139,7 +139,7 @@ def test_preemption_deletes_only_as_many_warm_pods_as_needed_to_fit_the_resource
 def test_preemption_chooses_the_least_loaded_node():
     fleet = fleet_with(a=7, b=8)
     hold(fleet, "a", pod_uid="busy", nominal=a_size())
-    plan = Plan(fleet, EXACT, now_s=NOW_S)
+    plan = PreemptionPlan(fleet, EXACT, now_s=NOW_S)
 
     plan.add(Demand(some_requirements()))
 

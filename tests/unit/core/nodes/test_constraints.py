@@ -4,7 +4,7 @@ from dataclasses import fields
 
 import pytest
 
-from sandberth.core.nodes.constraints import Constraints, Rejection, Requirement, Term, Toleration
+from sandberth.core.nodes.constraints import Constraints, PodToleration, Rejection, Requirement, Term
 from sandberth.core.nodes.facts import Taint
 from tests.support.builders import a_node
 
@@ -14,22 +14,22 @@ GPU = Taint("vendor/gpu", "yes", "NoSchedule")
 @pytest.mark.parametrize(
     ("toleration", "tolerated"),
     [
-        (Toleration(), False),
-        (Toleration(operator="Exists"), True),
-        (Toleration(operator="Exists", effect="NoSchedule"), True),
-        (Toleration(operator="Exists", effect="NoExecute"), False),
-        (Toleration("vendor/gpu", "Exists"), True),
-        (Toleration("vendor/gpu", "Exists", effect="NoExecute"), False),
-        (Toleration("other", "Exists"), False),
-        (Toleration("vendor/gpu", "Equal", "yes"), True),
-        (Toleration("vendor/gpu", "", "yes", "NoSchedule"), True),
-        (Toleration("vendor/gpu", "Equal", "no"), False),
-        (Toleration("vendor/gpu", "Equal"), False),
-        (Toleration("other", "Equal", "yes"), False),
-        (Toleration("vendor/gpu", "Gt", "yes"), False),
+        (PodToleration(), False),
+        (PodToleration(operator="Exists"), True),
+        (PodToleration(operator="Exists", effect="NoSchedule"), True),
+        (PodToleration(operator="Exists", effect="NoExecute"), False),
+        (PodToleration("vendor/gpu", "Exists"), True),
+        (PodToleration("vendor/gpu", "Exists", effect="NoExecute"), False),
+        (PodToleration("other", "Exists"), False),
+        (PodToleration("vendor/gpu", "Equal", "yes"), True),
+        (PodToleration("vendor/gpu", "", "yes", "NoSchedule"), True),
+        (PodToleration("vendor/gpu", "Equal", "no"), False),
+        (PodToleration("vendor/gpu", "Equal"), False),
+        (PodToleration("other", "Equal", "yes"), False),
+        (PodToleration("vendor/gpu", "Gt", "yes"), False),
     ],
 )
-def test_toleration_matches_taints_as_in_kubernetes(toleration: Toleration, tolerated: bool) -> None:
+def test_toleration_matches_taints_as_in_kubernetes(toleration: PodToleration, tolerated: bool) -> None:
     assert toleration.tolerates(GPU) is tolerated
 
 
@@ -47,8 +47,8 @@ def test_hard_taints_reject_a_node_and_prefer_no_schedule_taints_do_not(
 
 def test_node_with_several_taints_is_rejected_unless_every_taint_is_tolerated() -> None:
     node = a_node(taints=(GPU, Taint("team", "red", "NoExecute")))
-    one = Toleration("vendor/gpu", "Exists")
-    other = Toleration("team", "Equal", "red")
+    one = PodToleration("vendor/gpu", "Exists")
+    other = PodToleration("team", "Equal", "red")
 
     assert Constraints(tolerations=(one,)).rejection(node) is Rejection.TAINTED
     assert Constraints(tolerations=(one, other)).rejection(node) is None
@@ -168,4 +168,4 @@ def test_any_constraint_other_than_tolerations_makes_placement_check_each_node_f
     assert {*demands, "tolerations"} == {field.name for field in fields(Constraints)}
 
     assert [name for name, value in demands.items() if not Constraints(**{name: value}).selective] == []
-    assert not Constraints(tolerations=(Toleration(),)).selective
+    assert not Constraints(tolerations=(PodToleration(),)).selective

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.nodes.health import Start
+from sandberth.core.nodes.health import PodStart
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import ZERO, Requests
@@ -24,7 +24,7 @@ class Cluster:
 
     def pod(self, workload, namespace="team"):
         number = str(next(self._numbers))
-        return Start(number, hash((workload, namespace)), namespace, number)
+        return PodStart(number, hash((workload, namespace)), namespace, number)
 
     def fails(self, node, pod):
         self.fleet.starts.count_failure(self.fleet.by_name(node).health, pod, "StartError", self.now_s)

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.nodes.constraints import Constraints, Rejection, Requirement, Term, Toleration
+from sandberth.core.nodes.constraints import Constraints, PodToleration, Rejection, Requirement, Term
 from sandberth.core.nodes.facts import NodeFacts, Taint
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
@@ -285,7 +285,7 @@ def test_failed_placement_counts_each_node_with_an_expired_report_only_once_as_r
 def test_sandbox_with_affinity_to_a_tainted_node_is_placed_only_with_a_toleration() -> None:
     fleet = a_fleet(a_node("n0"), a_node("gpu", taints=(Taint("gpu", "", "NoSchedule"),), labels={"gpu": "1"}))
     wanted = Term((Requirement("gpu", "Exists"),))
-    tolerant = Constraints(affinity=(wanted,), tolerations=(Toleration("gpu", "Exists"),))
+    tolerant = Constraints(affinity=(wanted,), tolerations=(PodToleration("gpu", "Exists"),))
 
     assert chosen_name(decide(fleet, some_requirements(constraints=tolerant))) == "gpu"
     assert chosen_name(decide(fleet, some_requirements(constraints=Constraints(affinity=(wanted,))))) is None

@@ -11,9 +11,9 @@ from sandberth.core.accounting.usage import expected_usage
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.eligibility import admits_claim, can_ever_fit, rejection
 from sandberth.core.placement.parameters import Parameters
-from sandberth.core.placement.preemption import Demand, Plan
+from sandberth.core.placement.preemption import Demand, PreemptionPlan
 from sandberth.core.placement.sampling import Sampler
-from sandberth.core.requests import Container, PodShape, effective_requests
+from sandberth.core.requests import ContainerResources, PodShape, effective_requests
 from sandberth.core.resources import Requests
 from tests.support.builders import (
     GIB,
@@ -91,7 +91,7 @@ def fill(fleet, requirements, parameters=ON, max_sandboxes=1000):
 def container(request=None, limit=None, **fields):
     requests = {} if request is None else {"memory": f"{request}Gi"}
     limits = {} if limit is None else {"memory": f"{limit}Gi"}
-    return Container(requests, limits, **fields)
+    return ContainerResources(requests, limits, **fields)
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ def container(request=None, limit=None, **fields):
         (PodShape([container(1, 4)]), 3),
         (PodShape([container(1)]), 0),
         (PodShape([container(limit=4)]), 0),
-        (PodShape([Container({"memory": "1024Mi"}, {"memory": "1Gi"})]), 0),
+        (PodShape([ContainerResources({"memory": "1024Mi"}, {"memory": "1Gi"})]), 0),
         (PodShape([container(1, 4), container(2)], overhead={"memory": "1Gi"}), 3),
         (PodShape([container(1, 2)], [container(1, 8)]), 7),
         (PodShape([container(1, 2)], [container(1, 8, is_sidecar=True)]), 8),
@@ -247,7 +247,7 @@ def test_idle_node_does_not_blame_the_ceiling_for_a_sandbox_that_needs_another_n
 def test_warm_pods_give_way_above_the_ceiling_only_if_their_limits_make_it_apply(others_are_warm, victims):
     fleet = overcommitted(8.5, warm=others_are_warm)
     run(fleet, "warm", BURSTING, warm=True)
-    plan = Plan(fleet, ON, now_s=NOW_S)
+    plan = PreemptionPlan(fleet, ON, now_s=NOW_S)
 
     assert plan.add(Demand(ONE_SIZE)) is others_are_warm
     assert len(plan.victims) == victims

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.nodes.constraints import Constraints, Rejection, Toleration
+from sandberth.core.nodes.constraints import Constraints, PodToleration, Rejection
 from sandberth.core.nodes.facts import Taint
 from sandberth.core.placement.candidates import MAX_NODES_SEARCHED
 from sandberth.core.resources import Requests
@@ -56,7 +56,7 @@ def test_node_that_is_smaller_than_the_sandbox_is_avoided_even_if_it_is_the_olde
 @pytest.mark.parametrize("key", ["", "karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler"])
 def test_node_that_is_being_removed_counts_as_cordoned_whatever_is_tolerated(key):
     node = a_node("a", taints=(Taint(key, "", "NoSchedule"),)) if key else replace(a_node("a"), deleting=True)
-    tolerant = some_requirements(constraints=Constraints(tolerations=(Toleration(operator="Exists"),)))
+    tolerant = some_requirements(constraints=Constraints(tolerations=(PodToleration(operator="Exists"),)))
 
     assert why_not(a_fleet(node), tolerant) is Rejection.CORDONED
 

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 
 from sandberth.cli.root import app
 from sandberth.lab.bench import measuring
-from sandberth.lab.bench.parameters import Arrivals, Parameters
+from sandberth.lab.bench.parameters import Arrivals, BenchParameters
 from sandberth.lab.bench.plot import save_plot
 from sandberth.lab.bench.results import lines
 from sandberth.lab.bench.session import Surroundings
@@ -21,12 +21,12 @@ GOOD = [a_run([a_record("a"), a_record("b", node="node-2")]), a_run([a_record("c
 
 
 @pytest.fixture
-def recorded_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[Parameters]:
+def recorded_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[BenchParameters]:
     """Record the parameters of each benchmark run and return fixed results. With seed 13, an object is never ready."""
-    found: list[Parameters] = []
+    found: list[BenchParameters] = []
 
     async def run(
-        _access: Any, parameters: Parameters, _display: Any, show: Any, _pids: Any, *, clean: bool
+        _access: Any, parameters: BenchParameters, _display: Any, show: Any, _pids: Any, *, clean: bool
     ) -> Surroundings:
         assert not clean
         found.append(parameters)
@@ -50,7 +50,7 @@ def run(*arguments: str) -> tuple[int, str, str]:
 
 @pytest.mark.slow
 def test_successful_bench_prints_results_and_saves_summary_records_and_plots(
-    recorded_runs: list[Parameters], tmp_path: Path
+    recorded_runs: list[BenchParameters], tmp_path: Path
 ) -> None:
     pytest.importorskip("matplotlib")
     folder = tmp_path / "new"
@@ -58,7 +58,7 @@ def test_successful_bench_prints_results_and_saves_summary_records_and_plots(
     code, output, _ = run("--output-dir", str(folder), "--compare", "sandbox,pod", "--cpu", "100m,1")
 
     assert code == 0
-    assert recorded_runs == [Parameters(targets=("sandbox", "pod"), cpu=("100m", "1"))]
+    assert recorded_runs == [BenchParameters(targets=("sandbox", "pod"), cpu=("100m", "1"))]
     assert "created to placed, p99 ms" in output
     assert sorted(path.name for path in folder.iterdir()) == ["bench.json", "bench.jsonl", "bench.png", "bench.svg"]
     content = json.loads((folder / "bench.json").read_text())
@@ -68,7 +68,9 @@ def test_successful_bench_prints_results_and_saves_summary_records_and_plots(
 
 
 @pytest.mark.slow
-def test_bench_options_are_passed_to_the_run_as_parameters(recorded_runs: list[Parameters], tmp_path: Path) -> None:
+def test_bench_options_are_passed_to_the_run_as_parameters(
+    recorded_runs: list[BenchParameters], tmp_path: Path
+) -> None:
     options = (
         "--target pod --count 7 --rate 2.5 --arrivals poisson --concurrency 3 --lifetime exp:2 --namespace here "
         "--nodes-selector pool=x,zone=y --memory 1Gi --image i --repeat 2 --singles 4 --probes 5 "
@@ -79,7 +81,7 @@ def test_bench_options_are_passed_to_the_run_as_parameters(recorded_runs: list[P
 
     assert code == 0, errors
     assert recorded_runs == [
-        Parameters(
+        BenchParameters(
             targets=("pod",),
             count=7,
             rate=2.5,
@@ -104,7 +106,7 @@ def test_bench_options_are_passed_to_the_run_as_parameters(recorded_runs: list[P
 
 @pytest.mark.slow
 def test_bench_exits_with_1_and_saves_results_if_an_object_misses_the_deadline(
-    recorded_runs: list[Parameters], tmp_path: Path
+    recorded_runs: list[BenchParameters], tmp_path: Path
 ) -> None:
     code, _, errors = run("--output-dir", str(tmp_path), "--seed", "13")
 
@@ -114,14 +116,14 @@ def test_bench_exits_with_1_and_saves_results_if_an_object_misses_the_deadline(
 
 
 @pytest.mark.slow
-def test_bench_json_output_equals_the_saved_json_file(recorded_runs: list[Parameters], tmp_path: Path) -> None:
+def test_bench_json_output_equals_the_saved_json_file(recorded_runs: list[BenchParameters], tmp_path: Path) -> None:
     _, output, _ = run("--output-dir", str(tmp_path), "--output", "json")
 
     assert json.loads(output) == json.loads((tmp_path / "bench.json").read_text())
 
 
 def test_bench_without_matplotlib_succeeds_and_prints_the_install_command(
-    recorded_runs: list[Parameters], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    recorded_runs: list[BenchParameters], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "matplotlib", None)
 
@@ -159,7 +161,7 @@ def test_bench_without_matplotlib_succeeds_and_prints_the_install_command(
     ],
 )
 def test_bench_exits_with_2_on_invalid_options_before_any_run_starts(
-    recorded_runs: list[Parameters], arguments: str
+    recorded_runs: list[BenchParameters], arguments: str
 ) -> None:
     assert run(*arguments.split())[0] == 2
     assert recorded_runs == []
@@ -180,7 +182,7 @@ def test_bench_exits_with_2_on_invalid_options_before_any_run_starts(
     ],
 )
 def test_bench_error_for_an_invalid_value_names_the_option(
-    recorded_runs: list[Parameters], option: str, value: str
+    recorded_runs: list[BenchParameters], option: str, value: str
 ) -> None:
     code, _, errors = run("--bed", "x", option, value)
 
@@ -249,7 +251,7 @@ def test_bench_help_imports_no_slow_library() -> None:
     ],
 )
 def test_bench_rejects_conflicting_or_incomplete_warm_pool_options(
-    recorded_runs: list[Parameters], options: str, message: str
+    recorded_runs: list[BenchParameters], options: str, message: str
 ) -> None:
     code, _, errors = run(*options.split())
 

@@ -6,7 +6,7 @@ import pytest
 
 from sandberth.lab.bench import runs
 from sandberth.lab.bench.errors import BenchError
-from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.parameters import BenchParameters
 from sandberth.lab.bench.runs import RunContext, warm_up
 from sandberth.lab.bench.target import Target
 from sandberth.lab.burst.resources import SANDBOXES
@@ -41,7 +41,7 @@ def test_bench_warm_up_is_not_limited_by_the_timeout_that_applies_to_objects_cre
 ) -> None:
     monkeypatch.setattr(runs, "_SINGLE_SECONDS", 0)
     cluster = cast("Any", SlowCluster())
-    context = RunContext(cluster, Parameters(count=2), QuietDisplay(), cluster, None, None, {}, scrape=False)
+    context = RunContext(cluster, BenchParameters(count=2), QuietDisplay(), cluster, None, None, {}, scrape=False)
     target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None)
 
     assert asyncio.run(warm_up(context, target, 0)) == ""
@@ -51,7 +51,7 @@ async def test_bench_warm_up_reports_a_missing_scheduler_without_waiting_for_the
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster = cast("Any", SlowCluster())
-    context = RunContext(cluster, Parameters(count=2), QuietDisplay(), cluster, None, None, {}, scrape=False)
+    context = RunContext(cluster, BenchParameters(count=2), QuietDisplay(), cluster, None, None, {}, scrape=False)
     target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None, scheduler="sandberth")
     assert await warm_up(context, target, 0) == ""
 
@@ -66,7 +66,7 @@ async def test_bench_takes_the_size_of_a_pod_from_the_cpu_option_if_the_pod_has_
     cluster = cast("Any", SlowCluster())
     target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None, no_requests=True)
 
-    async with runs._TargetBurst(cluster, target, Parameters()).active() as burst:
+    async with runs._TargetBurst(cluster, target, BenchParameters()).active() as burst:
         record = burst.add_sized("a", "250m")
         await burst.start_all([record])
 

@@ -3,7 +3,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.lab.bench.summary import Reading, Readings, failures, summarize
+from sandberth.lab.bench.summary import MeterReading, Readings, failures, summarize
 from tests.unit.bench_builders import a_record, a_run
 
 
@@ -75,10 +75,12 @@ def test_bench_summary_counts_a_running_object_as_started_if_the_readiness_check
 
 def test_bench_summary_gives_cpu_time_and_api_writes_per_created_object() -> None:
     readings = Readings(
-        start=Reading({"api": 1.0, "ended": 5.0}, Counter({("POST", "pods"): 1}), Counter()),
-        ran=Reading({"api": 2.0}, Counter({("POST", "pods"): 5, ("POST", "sandboxes"): 2}), own_requests(POST=2)),
-        after_ran=Reading({"api": 2.5}),
-        end=Reading({"api": 3.0}, Counter({("POST", "pods"): 5, ("DELETE", "sandboxes"): 2}), own_requests(DELETE=2)),
+        start=MeterReading({"api": 1.0, "ended": 5.0}, Counter({("POST", "pods"): 1}), Counter()),
+        ran=MeterReading({"api": 2.0}, Counter({("POST", "pods"): 5, ("POST", "sandboxes"): 2}), own_requests(POST=2)),
+        after_ran=MeterReading({"api": 2.5}),
+        end=MeterReading(
+            {"api": 3.0}, Counter({("POST", "pods"): 5, ("DELETE", "sandboxes"): 2}), own_requests(DELETE=2)
+        ),
         rss_bytes={"api": 2**20},
     )
 
@@ -92,7 +94,7 @@ def test_bench_summary_gives_cpu_time_and_api_writes_per_created_object() -> Non
 
 
 def test_bench_summary_has_no_request_counts_if_api_server_metrics_are_unavailable() -> None:
-    reading = Reading({})
+    reading = MeterReading({})
 
     figures = summarize(a_run([a_record()], readings=Readings(reading, reading, reading, reading)))
 

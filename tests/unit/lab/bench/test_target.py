@@ -7,7 +7,7 @@ import pytest
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.lab.bench.errors import BenchError, TemplateError
-from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.parameters import BenchParameters
 from sandberth.lab.bench.target import Target, check_accepted, find_targets, load_template
 from sandberth.lab.burst.resources import PODS, SANDBOXES
 
@@ -44,7 +44,7 @@ class FakeClient:
             raise self.refusal
 
 
-def found(parameters: Parameters, client: FakeClient | None = None) -> list[Target]:
+def found(parameters: BenchParameters, client: FakeClient | None = None) -> list[Target]:
     return asyncio.run(find_targets(cast("Client", client or FakeClient()), parameters))
 
 
@@ -55,7 +55,7 @@ def a_file(folder: Path, text: str, name: str = "box.yaml") -> str:
 
 
 def test_bench_gives_its_sandboxes_and_plain_pods_the_same_resources_and_node_selector() -> None:
-    sandbox, pod = found(Parameters(targets=("sandbox", "pod"), memory="1Gi", node_labels={"pool": "x"}))
+    sandbox, pod = found(BenchParameters(targets=("sandbox", "pod"), memory="1Gi", node_labels={"pool": "x"}))
 
     spec = sandbox.body("here", "a", "2")["spec"]
     assert (sandbox.resource, sandbox.is_pod) == (SANDBOXES, False)
@@ -68,7 +68,7 @@ def test_bench_gives_its_sandboxes_and_plain_pods_the_same_resources_and_node_se
 
 
 def test_bench_pods_for_the_sandberth_and_the_default_scheduler_differ_only_in_scheduler_name() -> None:
-    targets = found(Parameters(targets=("scored-pod", "pod"), no_requests=True))
+    targets = found(BenchParameters(targets=("scored-pod", "pod"), no_requests=True))
 
     scored, plain = (each.body("here", "a", "2")["spec"] for each in targets)
     assert scored.pop("schedulerName") == "sandberth"
@@ -80,7 +80,7 @@ def test_bench_sets_name_namespace_and_label_in_the_users_manifest_and_keeps_oth
     text = (
         BOX + "metadata: {generateName: x-, namespace: there, labels: {a: b}, annotations: {c: d}}\nspec: {size: 1}\n"
     )
-    (target,) = found(Parameters(targets=(a_file(tmp_path, text),)))
+    (target,) = found(BenchParameters(targets=(a_file(tmp_path, text),)))
 
     body = target.body("here", "bench-1", "100m")
 
@@ -95,7 +95,7 @@ def test_bench_sets_name_namespace_and_label_in_the_users_manifest_and_keeps_oth
 
 
 def test_bench_treats_the_users_manifest_as_a_plain_pod_if_its_kind_is_pod(tmp_path: Path) -> None:
-    (target,) = found(Parameters(targets=(a_file(tmp_path, "apiVersion: v1\nkind: Pod\n"),)))
+    (target,) = found(BenchParameters(targets=(a_file(tmp_path, "apiVersion: v1\nkind: Pod\n"),)))
 
     assert target.is_pod
 
@@ -138,12 +138,12 @@ def test_bench_rejects_a_manifest_whose_kind_is_cluster_scoped_or_unknown_to_the
     tmp_path: Path, text: str, what: str
 ) -> None:
     with pytest.raises(TemplateError, match=what):
-        found(Parameters(targets=(a_file(tmp_path, text),)))
+        found(BenchParameters(targets=(a_file(tmp_path, text),)))
 
 
 def test_bench_of_sandboxes_fails_if_sandberth_is_not_installed() -> None:
     with pytest.raises(BenchError, match="not installed"):
-        found(Parameters(), FakeClient({}))
+        found(BenchParameters(), FakeClient({}))
 
 
 def test_bench_refuses_to_compare_two_workloads_with_the_same_name(tmp_path: Path) -> None:
@@ -151,11 +151,11 @@ def test_bench_refuses_to_compare_two_workloads_with_the_same_name(tmp_path: Pat
     targets = (a_file(tmp_path, BOX), a_file(tmp_path / "more", BOX))
 
     with pytest.raises(BenchError, match="two targets are called 'box'"):
-        found(Parameters(targets=targets))
+        found(BenchParameters(targets=targets))
 
 
 def test_bench_error_for_a_manifest_rejected_in_a_dry_run_names_the_file_and_the_field(tmp_path: Path) -> None:
-    (target,) = found(Parameters(targets=(a_file(tmp_path, BOX),)))
+    (target,) = found(BenchParameters(targets=(a_file(tmp_path, BOX),)))
     details = {"causes": [{"field": "spec.size", "message": "Required value"}]}
     client = FakeClient(refusal=ApiError(422, "Invalid", "long text", details=details))
 
@@ -178,7 +178,7 @@ def test_bench_error_for_an_invalid_pool_file_names_the_file_and_the_problem(
     tmp_path: Path, text: str, message: str
 ) -> None:
     with pytest.raises(TemplateError, match=f"pool.yaml: {message}"):
-        found(Parameters(targets=(a_file(tmp_path, BOX),), pool_file=a_file(tmp_path, text, "pool.yaml")))
+        found(BenchParameters(targets=(a_file(tmp_path, BOX),), pool_file=a_file(tmp_path, text, "pool.yaml")))
 
 
 def test_bench_applies_the_warm_pool_file_to_workloads_from_a_manifest_but_not_to_built_in_workloads(
@@ -186,11 +186,11 @@ def test_bench_applies_the_warm_pool_file_to_workloads_from_a_manifest_but_not_t
 ) -> None:
     text = f"{BOX}metadata: {{name: a}}\n---\n{BOX}metadata: {{name: b}}\nspec: {{replicas: 1}}"
 
-    targets = found(Parameters(("sandbox", a_file(tmp_path, BOX)), pool_file=a_file(tmp_path, text, "pool.yaml")))
+    targets = found(BenchParameters(("sandbox", a_file(tmp_path, BOX)), pool_file=a_file(tmp_path, text, "pool.yaml")))
 
     assert [[part.name for part in each.pool] for each in targets] == [[], ["a", "b"]]
 
 
 def test_bench_of_warm_starts_fails_if_the_sandboxpool_crd_is_missing() -> None:
     with pytest.raises(BenchError, match="does not serve SandboxPools"):
-        found(Parameters(targets=("warm",)))
+        found(BenchParameters(targets=("warm",)))

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from sandberth.lab.bench.summary import Reading, Readings, failures, summarize
+from sandberth.lab.bench.summary import MeterReading, Readings, failures, summarize
 from tests.long.bench.warm_starts import Start, first_output_at, summary
 from tests.unit.bench_builders import a_record, a_run
 
@@ -16,8 +16,8 @@ def test_bench_reports_the_api_writes_per_warm_start_only_if_every_sandbox_start
     warm: bool, of_sandboxes: bool, writes: int | None
 ) -> None:
     refill = {("POST", "pods"): 2, ("PATCH", "pods/status"): 2, ("PATCH", "sandboxpools/status"): 1}
-    start = Reading(requests=Counter({("PATCH", "pods"): 10}))
-    end = Reading(requests=Counter({("PUT", "sandboxes/status"): 2, ("PATCH", "pods"): 14, **refill}))
+    start = MeterReading(requests=Counter({("PATCH", "pods"): 10}))
+    end = MeterReading(requests=Counter({("PUT", "sandboxes/status"): 2, ("PATCH", "pods"): 14, **refill}))
     records = [a_record(warm=True), a_record("b", warm=warm)]
     readings = Readings(start, start, start, end)
 

@@ -16,9 +16,9 @@ from sandberth.lab.cluster.kubeconfig import write_kubeconfig
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.nodes import NodeSize, is_usable, node_object
 from sandberth.lab.cluster.places import cache_directory, is_cluster_name, is_locked, locked
-from sandberth.lab.cluster.processes import Process
+from sandberth.lab.cluster.processes import LocalProcess
 from sandberth.lab.cluster.state import ClusterOptions, ClusterState
-from sandberth.lab.demo.parameters import Parameters
+from sandberth.lab.demo.parameters import DemoParameters
 from sandberth.lab.demo.runner import run_bursts
 
 
@@ -123,7 +123,7 @@ def test_local_cluster_commands_refuse_to_touch_a_kind_cluster_of_the_same_name(
     with pytest.raises(ClusterError, match="real is a kind cluster"):
         LocalCluster("real").down()
     with pytest.raises(ClusterError, match="real is a kind cluster"):
-        run_bursts(Parameters(cluster="real"), QuietDisplay(), lambda _outcome: None)
+        run_bursts(DemoParameters(cluster="real"), QuietDisplay(), lambda _outcome: None)
     with pytest.raises(ClusterError, match="real is a kind cluster"), ExitStack() as cleanup:
         start_cluster(ClusterPlan("real"), QuietDisplay(), cleanup)
 
@@ -132,7 +132,11 @@ def test_local_cluster_commands_refuse_to_touch_a_kind_cluster_of_the_same_name(
 
 def test_local_cluster_state_file_round_trips(tmp_path: Path) -> None:
     state = ClusterState(
-        ClusterOptions(nodes=7, scheduler=True), "/programs", True, {"etcd": 20_001}, {"etcd": Process(17, "boot:5")}
+        ClusterOptions(nodes=7, scheduler=True),
+        "/programs",
+        True,
+        {"etcd": 20_001},
+        {"etcd": LocalProcess(17, "boot:5")},
     )
 
     state.write(tmp_path / "state.json")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from sandberth.lab.cluster import processes
-from sandberth.lab.cluster.processes import Process
+from sandberth.lab.cluster.processes import LocalProcess
 
 SLEEP = ["/bin/sh", "-c", "exec sleep 60"]
 STUBBORN = ["/bin/sh", "-c", "trap '' TERM; echo ready; while :; do sleep 0.05; done"]
@@ -21,7 +21,7 @@ def log(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def sleeper(log: Path) -> Iterator[Process]:
+def sleeper(log: Path) -> Iterator[LocalProcess]:
     process = processes.start(SLEEP, log, os.environ)
     yield process
     processes.kill(process)
@@ -42,14 +42,14 @@ def can_spawn_sessions() -> bool:
     return True
 
 
-def test_started_cluster_process_has_its_own_process_group_and_if_possible_session(sleeper: Process) -> None:
+def test_started_cluster_process_has_its_own_process_group_and_if_possible_session(sleeper: LocalProcess) -> None:
     assert processes.is_running(sleeper)
     assert os.getpgid(sleeper.pid) == sleeper.pid
     assert (os.getsid(sleeper.pid) == sleeper.pid) == can_spawn_sessions()
     assert processes.resident_bytes(sleeper) > 0
 
 
-def test_stopped_cluster_process_is_reaped_and_reports_no_memory_usage(sleeper: Process) -> None:
+def test_stopped_cluster_process_is_reaped_and_reports_no_memory_usage(sleeper: LocalProcess) -> None:
     processes.stop(sleeper)
 
     assert not processes.is_running(sleeper)
@@ -68,7 +68,7 @@ def test_process_that_ignores_sigterm_is_killed_after_the_grace_period(log: Path
     )  # On a busy machine a killed process can take a moment to exit.
 
 
-def test_stop_and_kill_do_not_signal_another_process_that_reuses_the_pid(sleeper: Process) -> None:
+def test_stop_and_kill_do_not_signal_another_process_that_reuses_the_pid(sleeper: LocalProcess) -> None:
     predecessor = replace(sleeper, birth=f"{sleeper.birth}0")
 
     processes.stop(predecessor)
@@ -78,7 +78,7 @@ def test_stop_and_kill_do_not_signal_another_process_that_reuses_the_pid(sleeper
     assert processes.is_running(sleeper)
 
 
-def test_stopping_a_process_ignores_a_pid_that_was_recorded_before_a_reboot(sleeper: Process) -> None:
+def test_stopping_a_process_ignores_a_pid_that_was_recorded_before_a_reboot(sleeper: LocalProcess) -> None:
     boot, ticks = sleeper.birth.split(":")
     before_reboot = replace(sleeper, birth=f"{boot[::-1]}:{ticks}")
 

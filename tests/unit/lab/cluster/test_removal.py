@@ -15,14 +15,14 @@ import pytest
 
 from sandberth.cli.common.outcome import interruptible
 from sandberth.lab.bench import measuring
-from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.parameters import BenchParameters
 from sandberth.lab.bench.session import Surroundings
 from sandberth.lab.burst.localcluster import ClusterPlan
 from sandberth.lab.cluster import local, processes, running, services
 from sandberth.lab.cluster.display import QuietDisplay
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.demo import runner
-from sandberth.lab.demo.parameters import Parameters as DemoParameters
+from sandberth.lab.demo.parameters import DemoParameters
 
 # A file that is opened just before a signal is left to the garbage collector, and so is a coroutine.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning", "ignore::RuntimeWarning")
@@ -61,7 +61,7 @@ class Machine:
                 monkeypatch.setattr(module, name, fake)
 
     def _start(self, *_):
-        self.alive.add(process := processes.Process(next(self._pids), "fake"))
+        self.alive.add(process := processes.LocalProcess(next(self._pids), "fake"))
         if process.pid == self.signal_at_start:
             signal.raise_signal(signal.SIGTERM)
         return process
@@ -69,7 +69,7 @@ class Machine:
     def run(self, command, display=None):
         display = display or QuietDisplay()
         if command == "bench":
-            measuring.measure(Parameters(), ClusterPlan("c", nodes=0), None, display, self._folder, clean=False)
+            measuring.measure(BenchParameters(), ClusterPlan("c", nodes=0), None, display, self._folder, clean=False)
         else:
             runner.run_bursts(DemoParameters(nodes=0, cluster="c", settings=("off",), check=False), display, Mock())
 

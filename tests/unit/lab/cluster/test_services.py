@@ -10,7 +10,7 @@ from sandberth.kube.assets import LOCAL_OVERLAY, assets_directory
 from sandberth.lab.cluster import processes, services
 from sandberth.lab.cluster.errors import ClusterError, ProgramFailedError
 from sandberth.lab.cluster.local import LocalCluster
-from sandberth.lab.cluster.state import ClusterOptions, ClusterState, Service
+from sandberth.lab.cluster.state import ClusterOptions, ClusterState, LocalService
 
 
 @pytest.fixture
@@ -24,14 +24,16 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalCluster:
 
 
 @pytest.fixture
-def sleeper(tmp_path: Path) -> Iterator[processes.Process]:
+def sleeper(tmp_path: Path) -> Iterator[processes.LocalProcess]:
     process = processes.start(["/bin/sleep", "60"], tmp_path / "sleep.log", {})
     yield process
     processes.kill(process)
 
 
-def record_service(cluster: LocalCluster, name: str, process: processes.Process, port: int = 21_000) -> None:
-    state = ClusterState(ClusterOptions(), "/programs", services={name: Service(process, port, ["--usage", "none"])})
+def record_service(cluster: LocalCluster, name: str, process: processes.LocalProcess, port: int = 21_000) -> None:
+    state = ClusterState(
+        ClusterOptions(), "/programs", services={name: LocalService(process, port, ["--usage", "none"])}
+    )
     state.write(cluster.directory / "state.json")
 
 
@@ -51,14 +53,14 @@ def test_search_for_crds_and_manifests_skips_a_folder_that_does_not_have_both(tm
 
 
 def test_state_file_of_a_local_cluster_keeps_the_reporter_process_and_its_port(
-    cluster: LocalCluster, sleeper: processes.Process
+    cluster: LocalCluster, sleeper: processes.LocalProcess
 ) -> None:
     record_service(cluster, services.REPORTER, sleeper)
 
     state = ClusterState.read(cluster.directory / "state.json")
 
     assert state is not None
-    assert state.services == {"reporter": Service(sleeper, 21_000, ["--usage", "none"])}
+    assert state.services == {"reporter": LocalService(sleeper, 21_000, ["--usage", "none"])}
     assert state.used_ports == {21_000}
 
 
@@ -75,7 +77,7 @@ def test_state_file_of_a_local_cluster_is_readable_without_a_services_field(clus
 
 
 def test_dead_operator_or_reporter_is_shown_as_stopped_and_makes_the_cluster_degraded(
-    cluster: LocalCluster, sleeper: processes.Process
+    cluster: LocalCluster, sleeper: processes.LocalProcess
 ) -> None:
     record_service(cluster, services.OPERATOR, sleeper)
     processes.kill(sleeper)
@@ -89,9 +91,9 @@ def test_dead_operator_or_reporter_is_shown_as_stopped_and_makes_the_cluster_deg
 
 
 def test_local_cluster_reports_the_dashboard_url_only_while_the_operator_runs(
-    cluster: LocalCluster, sleeper: processes.Process
+    cluster: LocalCluster, sleeper: processes.LocalProcess
 ) -> None:
-    service = Service(sleeper, 21_000, [], page_port=21_001)
+    service = LocalService(sleeper, 21_000, [], page_port=21_001)
     state = ClusterState(ClusterOptions(), "/programs", services={services.OPERATOR: service})
     state.write(cluster.directory / "state.json")
 
@@ -106,7 +108,7 @@ def test_local_cluster_reports_the_dashboard_url_only_while_the_operator_runs(
 
 
 def test_asking_for_the_dashboard_url_advises_a_restart_if_an_older_release_started_the_local_cluster(
-    cluster: LocalCluster, sleeper: processes.Process
+    cluster: LocalCluster, sleeper: processes.LocalProcess
 ) -> None:
     record_service(cluster, services.OPERATOR, sleeper)
 
@@ -115,7 +117,7 @@ def test_asking_for_the_dashboard_url_advises_a_restart_if_an_older_release_star
 
 
 def test_cluster_down_stops_the_services_and_removes_the_cluster_folder(
-    cluster: LocalCluster, sleeper: processes.Process
+    cluster: LocalCluster, sleeper: processes.LocalProcess
 ) -> None:
     record_service(cluster, services.OPERATOR, sleeper)
 
@@ -126,7 +128,7 @@ def test_cluster_down_stops_the_services_and_removes_the_cluster_folder(
 
 
 def test_requesting_an_immediate_node_report_fails_if_the_reporter_is_missing_or_stopped(
-    cluster: LocalCluster, sleeper: processes.Process
+    cluster: LocalCluster, sleeper: processes.LocalProcess
 ) -> None:
     with pytest.raises(ClusterError, match="cluster default has no reporter; start it with: sandberth cluster up"):
         services.report_now(cluster)
@@ -138,7 +140,7 @@ def test_requesting_an_immediate_node_report_fails_if_the_reporter_is_missing_or
 
 
 def test_reading_the_metrics_of_a_local_cluster_fails_if_its_operator_does_not_respond(
-    cluster: LocalCluster, sleeper: processes.Process
+    cluster: LocalCluster, sleeper: processes.LocalProcess
 ) -> None:
     record_service(cluster, services.OPERATOR, sleeper, port=1)  # Nothing listens on port 1.
 

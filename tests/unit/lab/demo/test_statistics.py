@@ -1,10 +1,12 @@
 import pytest
 
 from sandberth.core.evenness import coefficient_of_variation
-from sandberth.lab.demo.statistics import Outcome, failures
+from sandberth.lab.demo.statistics import BurstResult, failures
 
 
-def an_outcome(setting: str = "reconciled", counts: tuple[int, ...] = (50, 50, 50, 50), **changes: object) -> Outcome:
+def an_outcome(
+    setting: str = "reconciled", counts: tuple[int, ...] = (50, 50, 50, 50), **changes: object
+) -> BurstResult:
     fields: dict[str, object] = {
         "setting": setting,
         "nodes": tuple(f"node-{number}" for number in range(len(counts))),
@@ -14,7 +16,7 @@ def an_outcome(setting: str = "reconciled", counts: tuple[int, ...] = (50, 50, 5
         "running": sum(counts),
         "seconds": 25.0,
     }
-    return Outcome(**(fields | changes))
+    return BurstResult(**(fields | changes))
 
 
 def test_coefficient_of_variation_is_the_population_standard_deviation_over_the_mean() -> None:
@@ -62,7 +64,7 @@ def test_demo_passes_if_the_load_is_uneven_with_load_accounting_off_and_balanced
         (an_outcome(faults=("1 with more than one Pod, a first",)), "reconciled: 1 with more than one Pod, a first"),
     ],
 )
-def test_demo_prints_exactly_one_failure_message_for_each_check_that_fails(outcome: Outcome, failure: str) -> None:
+def test_demo_prints_exactly_one_failure_message_for_each_check_that_fails(outcome: BurstResult, failure: str) -> None:
     assert failures([outcome]) == [failure]
 
 

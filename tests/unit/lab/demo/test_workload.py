@@ -6,7 +6,7 @@ import pytest
 
 from sandberth.flags import KEYS, Flags, read
 from sandberth.lab.burst.recorder import SeenObject
-from sandberth.lab.demo.parameters import SETTINGS, Parameters
+from sandberth.lab.demo.parameters import SETTINGS, DemoParameters
 from sandberth.lab.demo.results import results, save_results
 from sandberth.lab.demo.workload import between_reports, faults, foreign_pods
 from tests.unit.bench_builders import a_pod
@@ -48,16 +48,16 @@ def test_every_accounting_mode_in_the_demo_sets_the_same_flag_keys() -> None:
 
 
 def test_demo_background_load_is_reproducible_from_the_seed() -> None:
-    pods = foreign_pods(Parameters(nodes=50, seed=3))
+    pods = foreign_pods(DemoParameters(nodes=50, seed=3))
 
-    assert pods == foreign_pods(Parameters(nodes=50, seed=3))
-    assert pods != foreign_pods(Parameters(nodes=50, seed=4))
+    assert pods == foreign_pods(DemoParameters(nodes=50, seed=3))
+    assert pods != foreign_pods(DemoParameters(nodes=50, seed=4))
 
 
 def test_demo_json_output_has_an_entry_for_each_configuration(tmp_path: Path) -> None:
     outcomes = [replace(an_outcome(), setting=setting) for setting in SETTINGS]
 
-    save_results(results(Parameters(), outcomes, []), tmp_path / "demo.json")
+    save_results(results(DemoParameters(), outcomes, []), tmp_path / "demo.json")
 
     stored = json.loads((tmp_path / "demo.json").read_text())
     assert list(stored["settings"]) == ["off", "optimistic", "reconciled"]
@@ -76,4 +76,4 @@ def test_demo_json_output_has_an_entry_for_each_configuration(tmp_path: Path) ->
     ],
 )
 def test_nodes_report_after_the_sandboxes_that_one_interval_holds_at_the_planned_rate(changes, sizes):
-    assert [len(numbers) for numbers in between_reports(Parameters(**changes))] == sizes
+    assert [len(numbers) for numbers in between_reports(DemoParameters(**changes))] == sizes

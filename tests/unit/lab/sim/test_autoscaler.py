@@ -9,12 +9,14 @@ from sandberth.lab.sim.distributions import MICROSECONDS, Distribution, fixed
 from sandberth.lab.sim.engine import simulate
 from sandberth.lab.sim.runs import autoscaler_result
 from sandberth.lab.sim.scenarios import SCENARIOS
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 from sandberth.lab.sim.workload import FIRST_MIDNIGHT_SECONDS, requests
 
 DAY = SCENARIOS["day"]
 # The burst fills three nodes and a part of the fourth.
-BURST = Settings(autoscaler=True, node_cpu=(8,), noise=0, rate=0, burst=100, lifetime=fixed(295), duration=600)
+BURST = SimulationSettings(
+    autoscaler=True, node_cpu=(8,), noise=0, rate=0, burst=100, lifetime=fixed(295), duration=600
+)
 
 
 def test_autoscaler_buys_nodes_for_waiting_sandboxes_and_removes_all_empty_ones_but_one():

@@ -6,11 +6,11 @@ import pytest
 
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.lab.sim.distributions import Distribution, fixed, parse_times
-from sandberth.lab.sim.engine import Outcome, simulate
+from sandberth.lab.sim.engine import SimulationResult, simulate
 from sandberth.lab.sim.scenarios import SCENARIOS
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 
-CHURN = Settings(
+CHURN = SimulationSettings(
     nodes=5,
     duration=90,
     rate=10,
@@ -24,7 +24,9 @@ CHURN = Settings(
 )
 
 
-def run(settings: Settings, mode: AccountingMode = AccountingMode.RECONCILED, number: int = 0) -> Outcome:
+def run(
+    settings: SimulationSettings, mode: AccountingMode = AccountingMode.RECONCILED, number: int = 0
+) -> SimulationResult:
     return simulate(settings, mode, number)
 
 
@@ -33,7 +35,7 @@ def run(settings: Settings, mode: AccountingMode = AccountingMode.RECONCILED, nu
 @pytest.mark.parametrize(
     "settings",
     [
-        Settings(),
+        SimulationSettings(),
         CHURN,
         replace(CHURN, exit_watch_delay=None),
         replace(CHURN, replicas=3, share_delay=fixed(0.1)),
@@ -43,7 +45,7 @@ def run(settings: Settings, mode: AccountingMode = AccountingMode.RECONCILED, nu
     ],
 )
 def test_simulation_counts_every_requested_sandbox_as_either_waiting_starting_running_or_ended(
-    settings: Settings, mode: AccountingMode
+    settings: SimulationSettings, mode: AccountingMode
 ) -> None:
     outcome = run(settings, mode)
 
@@ -53,7 +55,7 @@ def test_simulation_counts_every_requested_sandbox_as_either_waiting_starting_ru
 
 
 def test_simulation_does_not_end_before_slow_pod_creates_finish() -> None:
-    outcome = run(replace(Settings(), create_latency=fixed(30)))
+    outcome = run(replace(SimulationSettings(), create_latency=fixed(30)))
 
     assert sum(outcome.counts) == 500
     assert outcome.tally.starting == 0
@@ -67,7 +69,7 @@ def test_simulation_result_is_determined_by_the_seed(mode: AccountingMode) -> No
 
 
 def test_simulated_load_is_even_only_if_the_operator_counts_started_sandboxes_that_are_not_yet_reported() -> None:
-    spread = {mode: run(Settings(), mode).evenness.cv_count for mode in AccountingMode}
+    spread = {mode: run(SimulationSettings(), mode).evenness.cv_count for mode in AccountingMode}
 
     assert spread[AccountingMode.METRICS] > 0.35
     assert spread[AccountingMode.IN_PROGRESS] > 0.35
@@ -76,7 +78,7 @@ def test_simulated_load_is_even_only_if_the_operator_counts_started_sandboxes_th
 
 
 def test_simulated_load_stays_even_despite_slow_pod_creation_if_pods_being_created_count_as_load() -> None:
-    slow = replace(Settings(), create_latency=fixed(1), rate=0, burst=500)
+    slow = replace(SimulationSettings(), create_latency=fixed(1), rate=0, burst=500)
 
     assert run(slow, AccountingMode.METRICS).evenness.cv_count > 0.8
     assert run(slow, AccountingMode.IN_PROGRESS).evenness.cv_count < 0.05
@@ -121,8 +123,8 @@ def test_simulated_operator_replicas_place_less_evenly_and_miscount_more_if_they
 
 
 def test_full_simulated_cluster_queues_sandboxes_until_capacity_is_free() -> None:
-    full = run(replace(Settings(), nodes=2, node_cpu=(10,), noise=0))
-    churning = run(replace(Settings(), nodes=2, node_cpu=(10,), noise=0, lifetime=fixed(5)))
+    full = run(replace(SimulationSettings(), nodes=2, node_cpu=(10,), noise=0))
+    churning = run(replace(SimulationSettings(), nodes=2, node_cpu=(10,), noise=0, lifetime=fixed(5)))
 
     assert full.counts == (40, 40)
     assert (full.tally.refused, full.tally.waiting) == (420, 420)
@@ -130,14 +132,14 @@ def test_full_simulated_cluster_queues_sandboxes_until_capacity_is_free() -> Non
 
 
 def test_simulation_refuses_sandboxes_beyond_the_limit_of_concurrent_starts() -> None:
-    capped = replace(Settings(), create_latency=fixed(1), too_many_starting=True, max_starting=1)
+    capped = replace(SimulationSettings(), create_latency=fixed(1), too_many_starting=True, max_starting=1)
 
     assert run(capped).tally.refused > 100
     assert run(replace(capped, max_starting=100)).tally.refused == 0
 
 
 def test_simulated_sandboxes_are_replaced_after_a_node_failure_and_the_node_recovers() -> None:
-    settings = replace(Settings(), duration=100, rate=4, node_failures=3, failure_detection=5, node_repair=5)
+    settings = replace(SimulationSettings(), duration=100, rate=4, node_failures=3, failure_detection=5, node_repair=5)
 
     outcome = run(replace(settings, seed=2))
 
@@ -148,7 +150,7 @@ def test_simulated_sandboxes_are_replaced_after_a_node_failure_and_the_node_reco
 
 
 def test_simulation_of_independent_operator_replicas_terminates_on_a_full_cluster() -> None:
-    full = Settings(nodes=5, node_cpu=(4,), overcommit=100, noise=0, burst=30, rate=0, duration=1, replicas=2)
+    full = SimulationSettings(nodes=5, node_cpu=(4,), overcommit=100, noise=0, burst=30, rate=0, duration=1, replicas=2)
 
     outcome = run(full)
 
@@ -161,7 +163,7 @@ def test_simulation_of_independent_operator_replicas_terminates_on_a_full_cluste
 def test_simulation_of_independent_operator_replicas_terminates_on_a_full_cluster_with_zero_latency(
     latency: Distribution, watch: Distribution | None
 ) -> None:
-    full = Settings(nodes=5, node_cpu=(4,), overcommit=100, noise=0, burst=30, rate=0, duration=1, replicas=2)
+    full = SimulationSettings(nodes=5, node_cpu=(4,), overcommit=100, noise=0, burst=30, rate=0, duration=1, replicas=2)
 
     outcome = run(replace(full, create_latency=latency, exit_watch_delay=watch))
 
@@ -170,8 +172,8 @@ def test_simulation_of_independent_operator_replicas_terminates_on_a_full_cluste
 
 
 def test_repeated_simulation_records_the_load_over_time_only_in_its_first_run() -> None:
-    assert [moment.seconds for moment in run(Settings()).history] == [float(second) for second in range(26)]
-    assert run(Settings(), number=1).history == ()
+    assert [moment.seconds for moment in run(SimulationSettings()).history] == [float(second) for second in range(26)]
+    assert run(SimulationSettings(), number=1).history == ()
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
@@ -189,4 +191,4 @@ def test_every_simulation_scenario_runs_and_balances_its_load(name: str) -> None
 def test_simulation_defaults_match_the_flag_defaults() -> None:
     from sandberth.flags import Flags  # noqa: PLC0415
 
-    assert Settings().parameters(AccountingMode.METRICS) == Flags().parameters
+    assert SimulationSettings().parameters(AccountingMode.METRICS) == Flags().parameters

@@ -14,12 +14,12 @@ from sandberth.lab.sim.lifecycle import Lifecycle
 from sandberth.lab.sim.nodeevents import NodeEvents
 from sandberth.lab.sim.runs import as_json, run_all
 from sandberth.lab.sim.scenarios import SCENARIOS
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 from sandberth.lab.sim.workload import requests
 from sandberth.lab.sim.world import World
 
 EVALUATION = SCENARIOS["evaluation"]
-ONE_POD = Settings(
+ONE_POD = SimulationSettings(
     nodes=1,
     noise=0,
     rate=0,

@@ -7,11 +7,11 @@ import pytest
 from sandberth.control.pools.refill import MAX_STARTING_PER_NODE
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.lab.sim.distributions import fixed
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 from tests.unit.lab.sim.test_engine import CHURN, run
 
 # With the STEADY settings, the simulated pool replaces a claimed warm Pod within 2.5 s.
-STEADY = Settings(rate=4, duration=50, create_latency=fixed(2.2))
+STEADY = SimulationSettings(rate=4, duration=50, create_latency=fixed(2.2))
 
 
 @pytest.mark.parametrize(("size", "hits"), [(0, 0), (5, 100), (9, 180), (10, 200)])
@@ -31,7 +31,7 @@ def test_simulated_pool_starts_only_a_limited_number_of_pods_on_a_node_at_once()
 
 
 def test_simulated_warm_pods_are_evicted_to_make_room_for_a_sandbox_that_cannot_use_them() -> None:
-    outcome = run(Settings(nodes=2, node_cpu=(8,), noise=0, rate=1, duration=20, sandbox_cpu=(1, 3), pool=64))
+    outcome = run(SimulationSettings(nodes=2, node_cpu=(8,), noise=0, rate=1, duration=20, sandbox_cpu=(1, 3), pool=64))
 
     assert sum(outcome.counts) == 20
     assert outcome.tally.preempted == 3 * outcome.tally.misses > 0
@@ -51,7 +51,9 @@ def test_simulated_pool_of_size_zero_does_not_change_placement() -> None:
         replace(CHURN, node_failures=4, failure_detection=2, node_repair=0, claim_latency=fixed(3)),
     ],
 )
-def test_simulation_with_a_pool_loses_no_sandbox_and_never_underestimates_node_load(settings: Settings) -> None:
+def test_simulation_with_a_pool_loses_no_sandbox_and_never_underestimates_node_load(
+    settings: SimulationSettings,
+) -> None:
     outcome = run(replace(settings, pool=20))
 
     tally = outcome.tally

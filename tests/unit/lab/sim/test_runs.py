@@ -9,10 +9,10 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.lab.sim import runs
 from sandberth.lab.sim.distributions import parse_times
 from sandberth.lab.sim.runs import as_json, run_all
-from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.settings import SimulationSettings
 from sandberth.lab.sim.text import histograms, table
 
-SMALL = Settings(nodes=3, duration=5, repeat=3)
+SMALL = SimulationSettings(nodes=3, duration=5, repeat=3)
 SPREAD = {"mean", "p95", "min", "max"}
 
 

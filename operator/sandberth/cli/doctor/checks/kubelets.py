@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from sandberth.cli.doctor.checks.finding import Finding, Severity, ok, some
 from sandberth.cli.doctor.checks.installation import Object, condition_of
 from sandberth.core.errors import SandberthError
-from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Toleration
+from sandberth.core.nodes.constraints import LINUX, OS_LABEL, PodToleration
 from sandberth.core.nodes.facts import Taint
 from sandberth.core.wording import counted
 from sandberth.kube.api.client import Client
@@ -88,7 +88,7 @@ def _is_for_system_pods(node: Object, tolerations: Sequence[Mapping[str, str]]) 
     listed = (node.get("spec") or {}).get("taints") or ()
     taints = [Taint(each["key"], each.get("value") or "", each["effect"]) for each in listed]
     barring = [taint for taint in taints if taint.key in _SYSTEM_TAINTS and taint.effect != "PreferNoSchedule"]
-    tolerated = [taint for taint in barring if any(Toleration(**each).tolerates(taint) for each in tolerations)]
+    tolerated = [taint for taint in barring if any(PodToleration(**each).tolerates(taint) for each in tolerations)]
     return tolerated != barring
 
 

@@ -24,7 +24,7 @@ class NotRunnable(SandberthError):  # noqa: N818 - The exception reports a valid
 
 
 @dataclass(frozen=True, slots=True)
-class Estimate:
+class WhatIfResult:
     """The result of `what-if`. `present` counts each node's Sandboxes; `obstacles` says why no more Sandboxes fit."""
 
     requirements: Requirements
@@ -36,7 +36,7 @@ class Estimate:
     giving_way: int  # The number of warm Pods that would be deleted to make room for the new Sandboxes.
 
 
-async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> Estimate:
+async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> WhatIfResult:
     """Place `count` copies of `sandbox` in the snapshot's ledger. Raises NotRunnable, ApiError or Unreachable."""
     sandbox = in_namespace(sandbox, snapshot.own_namespace)
     verdict = await snapshot.validate(sandbox)
@@ -73,7 +73,7 @@ async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> E
         notes.append(
             f"No node lists {', '.join(unlisted)}: these go to kube-scheduler, for a DRA driver or an autoscaler."
         )
-    return Estimate(requirements, found, present, tuple(stops), tuple(notes), starts, len(giving_way))
+    return WhatIfResult(requirements, found, present, tuple(stops), tuple(notes), starts, len(giving_way))
 
 
 def _end_warm_pods(snapshot: ClusterSnapshot, uids: Iterable[str]) -> None:

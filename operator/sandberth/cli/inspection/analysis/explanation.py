@@ -57,7 +57,7 @@ class Now:
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
+class StartExplanation:
     """Says how a Sandbox got its Pod. `pool` is None for a cold start; `reason` is None if there are no pools."""
 
     pod: str
@@ -89,7 +89,7 @@ class Explanation:
     waits: bool
     now: Now | None
     missing_right: ApiError | None = None
-    start: Start | None = None  # How the Sandbox started (warm or cold), or None if it has no Pod.
+    start: StartExplanation | None = None  # How the Sandbox started (warm or cold), or None if it has no Pod.
     unbound: UnboundPod | None = None
     # These are None unless the node's last report has a figure for the Sandbox.
     cpu: CpuUse | None = None
@@ -150,19 +150,19 @@ def _memory_use(snapshot: ClusterSnapshot, pod: PodFacts) -> MemoryUse | None:
     return None if used is None else MemoryUse(used, reserved, reserved + pod.requests.memory_burst_bytes)
 
 
-def _start(sandbox: Sandbox, snapshot: ClusterSnapshot | None) -> Start | None:
+def _start(sandbox: Sandbox, snapshot: ClusterSnapshot | None) -> StartExplanation | None:
     status = sandbox.status
     if status.pod_name is None or status.node_name is None:
         return None
     if status.placement is not None and status.placement.pool:
-        return Start(status.pod_name, status.placement.pool)
+        return StartExplanation(status.pod_name, status.placement.pool)
     placed = status.condition(SandboxCondition.PLACED)
     if placed is not None and (miss := _MISS.search(placed.message)):
-        return Start(status.pod_name, None, miss[1])
+        return StartExplanation(status.pod_name, None, miss[1])
     if snapshot is None or not snapshot.uses_pools:
-        return Start(status.pod_name, None)
+        return StartExplanation(status.pod_name, None)
     reason = "" if snapshot.pools_problem else why_no_pool(snapshot.state, sandbox)
-    return Start(status.pod_name, None, reason or "no reason is recorded; it may be older than the pools")
+    return StartExplanation(status.pod_name, None, reason or "no reason is recorded; it may be older than the pools")
 
 
 async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:

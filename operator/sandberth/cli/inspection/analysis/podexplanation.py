@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
-from sandberth.cli.inspection.analysis.scorerecords import LocalGet, Record, Reply, ask_local_process, ask_replicas
+from sandberth.cli.inspection.analysis.scorerecords import LocalGet, Reply, ScoreRecord, ask_local_process, ask_replicas
 from sandberth.cli.inspection.analysis.unboundpod import explain_unbound
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
@@ -29,7 +29,7 @@ class PodExplanation:
     pod: Pod
     reason: str
     message: str
-    record: Record | None = None
+    record: ScoreRecord | None = None
 
 
 async def explain_pod(
@@ -99,7 +99,7 @@ def _waiting(pod: Pod) -> tuple[str, str] | None:
     return "Pending", "kube-scheduler has not bound it yet; if this lasts, check its Events and run sandberth doctor"
 
 
-def _outcome(pod: Pod, record: Record) -> tuple[str, str]:
+def _outcome(pod: Pod, record: ScoreRecord) -> tuple[str, str]:
     node = pod["spec"]["nodeName"]
     recommended = record.decision.node
     if node == recommended:

@@ -26,7 +26,7 @@ _TIMEOUT_SECONDS = 5.0
 _STARTED = re.compile(r"^process_start_time_seconds (\S+)$", re.MULTILINE)
 
 
-class Record(BaseModel):
+class ScoreRecord(BaseModel):
     """The response to GET /decisions/POD_UID."""
 
     decision: Decision
@@ -37,7 +37,7 @@ class Record(BaseModel):
 class Reply:
     """A scheduler replica's recorded decision, or why the request failed. Both are empty if it recorded nothing."""
 
-    record: Record | None = None
+    record: ScoreRecord | None = None
     problem: str = ""
     started_at: datetime | None = None
 
@@ -80,6 +80,6 @@ async def _ask(client: Client, namespace: str, pod: dict[str, Any], uid: str) ->
 
 def _parsed(name: str, content: str | bytes) -> Reply:
     try:
-        return Reply(Record.model_validate_json(content))
+        return Reply(ScoreRecord.model_validate_json(content))
     except ValidationError:
         return Reply(problem=f"{name}: the response is not a decision; use the command of the installed version")

@@ -8,7 +8,7 @@ from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.warmstart import Hit, find_warm_pod, template_shape
 from sandberth.core.placement.fit import Requirements
-from sandberth.core.placement.preemption import Demand, Plan
+from sandberth.core.placement.preemption import Demand, PreemptionPlan
 from sandberth.kube.names import Network, RunAs
 from sandberth.kube.resources.sandbox import Sandbox
 
@@ -58,7 +58,7 @@ def why_no_pool(state: State, sandbox: Sandbox) -> str:
 
 def victims(snapshot: ClusterSnapshot, requirements: Requirements, count: int) -> list[str]:
     """Return the UIDs of the warm Pods that would be deleted to free capacity for `count` new Pods."""
-    plan = Plan(snapshot.fleet, snapshot.parameters, now_s=snapshot.now_s)
+    plan = PreemptionPlan(snapshot.fleet, snapshot.parameters, now_s=snapshot.now_s)
     if snapshot.state.warm.pods:
         plan.add(Demand(requirements, count))
     return plan.victims

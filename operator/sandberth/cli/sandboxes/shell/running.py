@@ -30,7 +30,7 @@ _NO_COPY = (
 
 
 @dataclass(frozen=True, slots=True)
-class Run:
+class RunOptions:
     """The options of `sandberth run`. `fields` holds the options that are passed to the Sandbox unchanged."""
 
     name: str | None
@@ -59,7 +59,7 @@ class Run:
         return (self.fields["memory"], "--memory") if limit is None else (limit, "--memory-limit")
 
 
-async def run(client: AsyncClient, options: Run) -> int:
+async def run(client: AsyncClient, options: RunOptions) -> int:
     """Run a program in a new Sandbox and return its exit code, or 0 after a detached start."""
     for source, destination in options.copies:
         local_source(source)
@@ -84,7 +84,7 @@ async def run(client: AsyncClient, options: Run) -> int:
             raise
 
 
-def _fields(options: Run) -> SandboxFields:
+def _fields(options: RunOptions) -> SandboxFields:
     fields = options.fields.copy()
     if options.env:
         fields["env"] = {name: literal(value) for name, value in options.env.items()}
@@ -119,13 +119,13 @@ def _after_copies() -> str:
     )
 
 
-def _in_workdir(options: Run) -> Sequence[str]:
+def _in_workdir(options: RunOptions) -> Sequence[str]:
     """Return the command, wrapped so that it creates and enters the working folder, if there is one."""
     script = 'mkdir -p "$0" && cd "$0" || exit 126; exec "$@"'
     return ["sh", "-c", script, options.workdir, *options.command] if options.workdir else options.command
 
 
-async def _prepare(sandbox: AsyncSandbox, options: Run) -> Exit | None:
+async def _prepare(sandbox: AsyncSandbox, options: RunOptions) -> Exit | None:
     """Wait for the Sandbox to start and upload the --copy files. Return how its program ended, or None if it runs."""
     ended = await wait_for_start(sandbox, options.start_seconds)
     if ended and _NO_COPY in ended.message:
@@ -148,7 +148,7 @@ async def _send_heartbeats(sandbox: AsyncSandbox) -> None:
             await sandbox.exec(["sh", "-c", f"echo >{_HEARTBEAT_FILE}"])
 
 
-async def _leave(sandbox: AsyncSandbox, options: Run, ended: Exit | None) -> int:
+async def _leave(sandbox: AsyncSandbox, options: RunOptions, ended: Exit | None) -> int:
     if options.copies and options.command:
         # Create the file that the Sandbox's command waits for before it starts. A very short command can end the
         # container before this exec returns, so ignore SandboxEnded.
@@ -161,7 +161,7 @@ async def _leave(sandbox: AsyncSandbox, options: Run, ended: Exit | None) -> int
     return 0
 
 
-async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
+async def _foreground(sandbox: AsyncSandbox, options: RunOptions) -> int:
     if options.by_exec:
         try:
             code = await programs.run_command(sandbox, _in_workdir(options), stdin=options.stdin, tty=options.tty)
@@ -185,7 +185,7 @@ async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
     return ended.code
 
 
-def _explain(ended: Exit, options: Run) -> None:
+def _explain(ended: Exit, options: RunOptions) -> None:
     if ended.reason == "OOMKilled" and ended.code == _KILLED:
         LOG.warning("the program needed more than %s of memory; raise %s", *options.memory_limit)
     elif ended.reason == "OOMKilled":

@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.endings import Cause, Ending
-from sandberth.control.sandboxes.lifetime import Lifetime
+from sandberth.control.sandboxes.lifetime import LifetimeEnforcer
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
@@ -56,7 +56,7 @@ class Claims:
     _reader: Reader
     _writer: StatusWriter
     _waits: Waits
-    _lifetime: Lifetime
+    _lifetime: LifetimeEnforcer
 
     async def find(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
         """Return the warm Pod that a Sandbox may take, or why there is none. Return None if no pool is to be used."""

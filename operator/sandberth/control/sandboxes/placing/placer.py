@@ -31,7 +31,7 @@ from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
-from sandberth.control.scheduling.attempt import OpenRequest, Record
+from sandberth.control.scheduling.attempt import DecisionRecord, OpenRequest
 from sandberth.control.scheduling.autoscalers import ask_for_node, needs_full_node_term, with_full_node_term
 from sandberth.control.scheduling.binder import rejection_reason
 from sandberth.control.scheduling.explanation import decision_record, placed_message
@@ -127,7 +127,9 @@ class Placer:
             return await self._wait(work, answer)
         return answer
 
-    def _reserve(self, work: Work, inputs: SandboxInputs, action: Create | Bind, decision_seconds: float) -> Record:
+    def _reserve(
+        self, work: Work, inputs: SandboxInputs, action: Create | Bind, decision_seconds: float
+    ) -> DecisionRecord:
         """Reserve room on the chosen node, report the decision, and take the Sandbox out of the queue."""
         state = self._state
         sandbox = work.sandbox
@@ -150,7 +152,7 @@ class Placer:
 
         work.notes.backoff.end()
         self._waits.for_node.remove_placed(work.ticket)
-        return Record.encode(attempt, record, message)
+        return DecisionRecord.encode(attempt, record, message)
 
     async def _replace(self, work: Work, unbound: PodFacts, why: str, *, is_ineffective: bool = False) -> Result:
         if is_ineffective:
@@ -232,7 +234,7 @@ class Placer:
 
 
 def _open_request(
-    work: Work, inputs: SandboxInputs, body: dict[str, Any], node_name: str = "", record: Record | None = None
+    work: Work, inputs: SandboxInputs, body: dict[str, Any], node_name: str = "", record: DecisionRecord | None = None
 ) -> None:
     new_pod = inputs.new_pod
     unbound = inputs.unbound.pod

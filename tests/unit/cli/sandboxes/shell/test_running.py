@@ -25,7 +25,7 @@ def options(tmp_path, monkeypatch):
     monkeypatch.setattr(running, "_HEARTBEAT_SECONDS", 0.1)
     unset = dict.fromkeys(("replaces_entrypoint", "stdin", "tty", "keep"), False) | {"name": None, "workdir": None}
     copies = [(str(tmp_path), ".")]
-    return running.Run(
+    return running.RunOptions(
         fields={}, command=["echo", "ran"], env={}, copies=copies, by_exec=True, detach=True, start_seconds=9, **unset
     )
 
