@@ -18,6 +18,7 @@ from sandberth.cli.sandboxes.program import Env, Stdin, Tty, usable_tty, workdir
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import whole_bytes
 from sandberth.kube import defaults
+from sandberth.kube.names import Network
 
 if TYPE_CHECKING:
     from sandberth.client import SandboxFields
@@ -212,7 +213,8 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
     if run_as:
         fields["run_as"] = run_as.value
     if network is not None:
-        fields["network"] = "Isolated" if network is _Network.NONE else network.value
+        chosen = Network.ISOLATED if network is _Network.NONE else Network(network)
+        fields["network"] = chosen.value
     if runtime_class is not None:
         fields["runtime_class_name"] = runtime_class
     if image_pull_policy is not None:
