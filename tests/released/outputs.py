@@ -40,7 +40,6 @@ TYPES = {
 }
 SANDBERTH = "/apis/sandberth.dev/v1alpha1"
 CONFIGMAP = "/api/v1/namespaces/sandberth-system/configmaps/sandberth-flags"
-NOW = datetime.now(UTC).isoformat()
 
 
 def output_lines():
@@ -106,6 +105,10 @@ def _note(value, path, found):
             _note(child, f"{path}[]", found)
 
 
+def now():
+    return datetime.now(UTC).isoformat()
+
+
 def a_kubeconfig(server):
     return {
         "current-context": "c",
@@ -129,7 +132,7 @@ def a_capacity(node):
     name = node["metadata"]["name"]
     uid = node["metadata"]["uid"]
     amount = {"cpu": "1", "memory": "1Gi"}
-    report = {"epoch": 1, "sequence": 1, "intervalSeconds": 20, "reportedAt": NOW, "nodeUID": uid}
+    report = {"epoch": 1, "sequence": 1, "intervalSeconds": 20, "reportedAt": now(), "nodeUID": uid}
     return {
         "metadata": {
             "name": name,
@@ -142,7 +145,7 @@ def a_capacity(node):
 
 
 def a_sandbox(name, phase, cpu, placement):
-    conditions = [{"type": "Placed", "status": "True", "reason": "Placed", "message": "", "lastTransitionTime": NOW}]
+    conditions = [{"type": "Placed", "status": "True", "reason": "Placed", "message": "", "lastTransitionTime": now()}]
     return {
         "apiVersion": "sandberth.dev/v1alpha1",
         "kind": "Sandbox",
@@ -154,7 +157,7 @@ def a_sandbox(name, phase, cpu, placement):
             "generation": 1,
         },
         "spec": {"image": "busybox", "resources": {"cpu": cpu, "memory": "1Gi"}},
-        "status": {"phase": phase, "conditions": conditions, "placement": placement | {"decidedAt": NOW}},
+        "status": {"phase": phase, "conditions": conditions, "placement": placement | {"decidedAt": now()}},
     }
 
 

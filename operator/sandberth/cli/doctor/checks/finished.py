@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 from sandberth.cli.doctor.checks.finding import Finding, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread
+from sandberth.core.wording import counted
 from sandberth.kube.names import Phase
 
 MAX_KEPT = 500
@@ -16,9 +17,10 @@ def check_finished(installation: Installation) -> Iterator[Finding]:
     if kept.total() <= MAX_KEPT:
         return
     where = some([f"{count} in {namespace}" for namespace, count in kept.most_common()])
+    finished = counted(kept.total(), "finished Sandbox", "finished Sandboxes")
     yield warning(
         "sandboxes",
-        f"{kept.total()} finished Sandboxes have no TTL, and take memory in the operator and etcd: {where}",
+        f"{finished} have no TTL, and take memory in the operator and etcd: {where}",
         "delete them, and give new ones spec.lifetime.ttlSecondsAfterFinished "
         "(docs/lifetime.md#delete-finished-sandboxes)",
     )
