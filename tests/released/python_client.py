@@ -32,7 +32,9 @@ def python_lines():
     """Yield an interface line for each public class, attribute and parameter of the Python client."""
     for name in client.__all__:
         offered = getattr(client, name)
-        if not inspect.isclass(offered):
+        if isinstance(offered, FunctionType):
+            yield from _callable_lines(f"python {name}", offered)
+        elif not inspect.isclass(offered):
             yield f"python {name}", {"type": _alternatives(offered)}
         elif is_typeddict(offered):
             yield f"python {name}", {"required": sorted(offered.__required_keys__)}
@@ -107,9 +109,9 @@ def _attributes(classes):
 
 
 def _callable_lines(line, function):
-    """Yield the interface lines for a method and for each of its parameters."""
+    """Yield the interface lines for a function or method and for each of its parameters."""
     hints = get_type_hints(function)
-    _, *parameters = inspect.signature(function).parameters.values()
+    parameters = [each for each in inspect.signature(function).parameters.values() if each.name != "self"]
     needed = [each for each in parameters if each.default is each.empty and each.kind is not each.VAR_KEYWORD]
     facts = {
         "positional": [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD],

@@ -18,7 +18,7 @@ from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
 from sandberth.kube.api.paths import configmap_path, pod_path, sandbox_path
 from sandberth.kube.api.store import Store, mapping_key
 from sandberth.lab.cluster.local import LocalCluster
-from tests.integration.support.harness import Objects, OperatorProgram, wait_for
+from tests.integration.support.harness import Objects, OperatorProgram
 from tests.integration.support.sandboxes import Sandboxes
 
 pytestmark = pytest.mark.integration
@@ -62,18 +62,18 @@ async def test_periodic_resync_lists_only_one_pod_and_only_the_metadata_of_sandb
 
 
 @pytest.mark.versions
-async def test_cache_catches_up_by_a_bookmark_if_the_last_write_was_to_another_resource(
-    cluster, operator, objects, namespace, monkeypatch
+async def test_cache_catches_up_by_a_bookmark_if_its_watch_does_not_show_the_last_write(
+    cluster, namespace, monkeypatch
 ):
     monkeypatch.setattr("sandberth.kube.api.informer._MIN_OBJECTS_FOR_REPLAY", 0)
-    sandboxes = Sandboxes(objects, namespace)
+    path = configmap_path(namespace)
     async with Client(cluster_access(cluster.kubeconfig)) as client:
-        for number in range(5):  # On a busy machine the bookmark can be late, and a list takes its place.
-            informer = Informer(client, sandbox_path(namespace), Store(mapping_key), decoded)
+        # With the local cluster's old etcd, a write to another resource at the wrong moment forces a list.
+        for number in range(10):
+            informer = Informer(client, path, Store(mapping_key), decoded, params={"labelSelector": "watched"})
             informer.start_at(int(await informer.read()))
-            sandboxes.apply(f"box-{number}", suspended=True)
-            await asyncio.to_thread(wait_for, lambda: set(sandboxes.phases()) == {"Pending"})
-            await client.post(configmap_path(namespace), {"metadata": {"generateName": "other-"}})
+            await client.post(path, {"metadata": {"generateName": "watched-", "labels": {"watched": "true"}}})
+            await client.post(path, {"metadata": {"generateName": "other-"}})
 
             await informer.catch_up()
 

@@ -57,11 +57,20 @@ PACKAGES = {
     "kubeadm": _NODE,
     "helm": _HELM,
 }
-# Unlike the etcd of a current cluster, this one is too old for the API server to request progress notifications.
-PACKAGE_FLAGS = {
-    "kube-apiserver": ("--feature-gates=WatchList=false",),  # Its initial list waits for one.
-    "etcd": ("--experimental-watch-progress-notify-interval=250ms",),  # So does a new leader of a large cluster.
-}
+# Disable WatchList, because its initial list would never end: the downloaded etcd sends no progress notifications.
+_API_SERVER_FLAGS = ("--feature-gates=WatchList=false",)
+# A new leader of a large cluster needs one too, and a current etcd would send it on request. Sending them all the time
+# takes a sixth of a core, so smaller clusters go without.
+_LARGE_ETCD_FLAGS = ("--experimental-watch-progress-notify-interval=250ms",)
+_MIN_NODES_OF_A_LARGE_CLUSTER = 500
+
+
+def package_flags(program: str, nodes: int) -> tuple[str, ...]:
+    if program == "kube-apiserver":
+        return _API_SERVER_FLAGS
+    if program == "etcd" and nodes >= _MIN_NODES_OF_A_LARGE_CLUSTER:
+        return _LARGE_ETCD_FLAGS
+    return ()
 
 
 def packages_fit() -> bool:

@@ -16,7 +16,7 @@ from sandberth.lab.cluster.controlplane import (
     write_client_configs,
 )
 from sandberth.lab.cluster.errors import ClusterApiError, ClusterError, ClusterUnreachableError, ProgramFailedError
-from sandberth.lab.cluster.packages import PACKAGE_FLAGS, is_packaged
+from sandberth.lab.cluster.packages import is_packaged, package_flags
 from sandberth.lab.cluster.places import clusters_directory
 from sandberth.lab.cluster.polling import wait_until
 from sandberth.lab.cluster.ports import LOOPBACK, HeldPorts, accepts_connections
@@ -131,7 +131,7 @@ class RunningPrograms:
         flags = arguments(name, self._folder, self.state.ports, audit=self.state.options.audit)
         program = Path(self.state.programs_directory) / name
         if is_packaged(program):
-            flags += PACKAGE_FLAGS.get(name, ())
+            flags += package_flags(name, self.state.options.nodes)
         is_builtin = name == BUILTIN_KUBELETS
         command = processes.python_command("sandberth.lab.cluster.kubelets") if is_builtin else [str(program)]
         with postponed():  # Nothing would stop a program that is missing from the state file.
