@@ -62,7 +62,7 @@ async def test_periodic_resync_lists_only_one_pod_and_only_the_metadata_of_sandb
 
 
 @pytest.mark.versions
-async def test_cache_catches_up_by_a_bookmark_if_its_watch_does_not_show_the_last_write(
+async def test_cache_catches_up_by_a_bookmark_if_its_watch_omits_the_last_write(
     cluster, namespace, monkeypatch
 ):
     monkeypatch.setattr("sandberth.kube.api.informer._MIN_OBJECTS_FOR_REPLAY", 0)
