@@ -68,14 +68,18 @@ async def test_cache_catches_up_by_a_bookmark_if_its_watch_omits_the_last_write(
     monkeypatch.setattr("sandberth.kube.api.informer._MIN_OBJECTS_FOR_REPLAY", 0)
     path = configmap_path(namespace)
     async with Client(cluster_access(cluster.kubeconfig)) as client:
-        # With the local cluster's old etcd, a write to another resource at the wrong moment forces a list.
-        for number in range(10):
+        for number in range(10):  # On a busy machine the bookmark can be late, and a list takes its place.
             informer = Informer(client, path, Store(mapping_key), decoded, params={"labelSelector": "watched"})
             informer.start_at(int(await informer.read()))
             await client.post(path, {"metadata": {"generateName": "watched-", "labels": {"watched": "true"}}})
             await client.post(path, {"metadata": {"generateName": "other-"}})
 
-            await informer.catch_up()
+            catching_up = asyncio.create_task(informer.catch_up())
+            while not catching_up.done():
+                # These writes stand in for the progress notifications that the local cluster's old etcd lacks.
+                await client.post(path, {"metadata": {"generateName": "other-"}})
+                await asyncio.wait([catching_up], timeout=0.2)
+            await catching_up
 
             assert len(informer.store) == number + 1
             if informer.lists == 1:
