@@ -8,12 +8,7 @@ from tests.unit.control.telemetry.test_metrics import documented
 
 # CORRECTIONS maps each intended change to a released interface, as the compatibility test prints it, to its reason.
 # An entry is allowed only for a changed default, or for a change that the test cannot classify as safe or breaking.
-CORRECTIONS = {
-    f'crd {kind} v1alpha1.status: default was null, is {{"observedGeneration": 0}}': (
-        "Helm and Flux count an object without a status as ready."
-    )
-    for kind in ("Sandbox", "SandboxPool")
-}
+CORRECTIONS = {}
 
 
 @pytest.fixture(scope="module")
