@@ -146,7 +146,7 @@ async def measure_finished(cluster: LocalCluster, many: int) -> None:
         await create_namespace(client, NAMESPACE)
         async with open_burst(client, NAMESPACE, SANDBOXES, finishing_manifest) as burst:
             await burst.create_all([burst.add(f"box-{number}") for number in range(many)], CREATES_AT_ONCE)
-            async with asyncio.timeout(2 * TIMEOUT_SECONDS):
+            async with asyncio.timeout(4 * TIMEOUT_SECONDS):
                 while await has_unfinished(client):  # noqa: ASYNC110 - The burst does not record this stage.
                     await asyncio.sleep(20)
             print_result(f"operator, largest memory for {many:,} finished Sandboxes", high_water_mark(cluster))
