@@ -62,9 +62,7 @@ async def test_periodic_resync_lists_only_one_pod_and_only_the_metadata_of_sandb
 
 
 @pytest.mark.versions
-async def test_cache_catches_up_by_a_bookmark_if_its_watch_omits_the_last_write(
-    cluster, namespace, monkeypatch
-):
+async def test_cache_catches_up_by_a_bookmark_if_its_watch_omits_the_last_write(cluster, namespace, monkeypatch):
     monkeypatch.setattr("sandberth.kube.api.informer._MIN_OBJECTS_FOR_REPLAY", 0)
     path = configmap_path(namespace)
     async with Client(cluster_access(cluster.kubeconfig)) as client:
