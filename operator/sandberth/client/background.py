@@ -6,7 +6,8 @@ import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, Generic, TypeVar
 
 from sandberth.client.threads import ThreadPerCall
 
@@ -17,6 +18,37 @@ _CLEANUP_SECONDS = 30.0
 _SIGNAL_POLL_SECONDS = 0.25
 _CLOSED_MESSAGE = "the Client was closed by another thread"
 _CALL_TASK_NAME = "sandberth-call"  # The name of every asyncio task that a blocking caller waits for.
+
+
+class _Call(Generic[T]):
+    """A coroutine that another thread starts or cancels in an event loop. Only that loop touches its task."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T], loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.outcome: Future[T] = Future()
+        self._coroutine = coroutine
+        self._task: asyncio.Task[T] | None = None
+
+    def start(self) -> None:
+        self.loop.call_soon_threadsafe(self._create_task)
+
+    def cancel(self) -> None:
+        with suppress(RuntimeError):  # The loop was closed, which has cancelled the task.
+            self.loop.call_soon_threadsafe(self._cancel_task)
+
+    def discard(self) -> None:
+        self._coroutine.close()
+        self.outcome.cancel()
+
+    def _create_task(self) -> None:
+        self._task = self.loop.create_task(self._coroutine, name=_CALL_TASK_NAME)
+        self._task.add_done_callback(partial(_copy_outcome, self.outcome))
+
+    def _cancel_task(self) -> None:
+        if self._task is None:  # The loop runs callbacks in order, so the call was never started.
+            self.discard()
+        else:
+            self._task.cancel()
 
 
 class BackgroundLoop:
@@ -35,58 +67,46 @@ class BackgroundLoop:
         An interruption such as Ctrl-C cancels the coroutine and waits for its cleanup. A second one does not wait.
         Raises RuntimeError if another thread closes the loop.
         """
-        outcome, cancel = self._submit(coroutine)
+        call = self._prepare(coroutine)
         try:
-            return _wait_for_result(outcome)
+            self._submit(call)  # The coroutine may be running before this returns.
+            return _wait_for_result(call.outcome)
         except CancelledError as error:
             raise RuntimeError(_CLOSED_MESSAGE) from error
         except BaseException:
-            if not outcome.done():
-                cancel()
-                _wait_for_cleanup(outcome)
+            if not call.outcome.done():
+                call.cancel()
+                _wait_for_cleanup(call.outcome)
             raise
 
     async def call_async(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Do what `call` does, from another event loop. Cancelling this is like an interruption."""
-        outcome, cancel = self._submit(coroutine)
-        waiting = asyncio.wrap_future(outcome)
+        call = self._prepare(coroutine)
+        self._submit(call)
+        waiting = asyncio.wrap_future(call.outcome)
         try:
             await asyncio.wait([waiting])
         except asyncio.CancelledError:
-            cancel()
+            call.cancel()
             await asyncio.wait([waiting], timeout=_CLEANUP_SECONDS)
             raise
         if waiting.cancelled():
             raise RuntimeError(_CLOSED_MESSAGE)
         return waiting.result()
 
-    def _submit(self, coroutine: Coroutine[Any, Any, T]) -> "tuple[Future[T], Callable[[], None]]":
-        """Start a coroutine in the loop. Return its outcome, and a function that cancels it."""
+    def _prepare(self, coroutine: Coroutine[Any, Any, T]) -> _Call[T]:
         try:
-            loop = self._ensure_started()
+            return _Call(coroutine, self._ensure_started())
         except BaseException:
             coroutine.close()
             raise
-        outcome: Future[T] = Future()
-        # The loop runs callbacks in order, so `start` has set this before a cancellation uses it.
-        task: asyncio.Task[T]
 
-        def start() -> None:
-            nonlocal task
-            task = loop.create_task(coroutine, name=_CALL_TASK_NAME)
-            task.add_done_callback(lambda done: _copy_outcome(outcome, done))
-
-        def cancel() -> None:
-            with suppress(RuntimeError):  # The loop was closed, which has cancelled the task.
-                loop.call_soon_threadsafe(lambda: task.cancel())  # noqa: PLW0108 - Only the loop may read `task`.
-
+    def _submit(self, call: _Call[T]) -> None:
         with self._lock:
-            if self._loop is loop:
-                loop.call_soon_threadsafe(start)
+            if self._loop is call.loop:
+                call.start()
             else:  # Another thread closed the event loop before this call could start.
-                coroutine.close()
-                outcome.cancel()
-        return outcome, cancel
+                call.discard()
 
     def close(self, cleanup: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Cancel running calls, run `cleanup` and end the thread. A later call starts a new thread."""

@@ -1,6 +1,7 @@
 """Tests the event loop behind the blocking Client with threads, interrupts, closing and forks."""
 
 import asyncio
+import inspect
 import multiprocessing
 import os
 import subprocess
@@ -152,6 +153,37 @@ def test_blocking_client_lets_the_running_coroutine_clean_up_after_ctrl_c(interr
     )
 
     assert done.stdout == "cleaned up\ninterrupted\n", done.stderr
+
+
+@pytest.mark.parametrize("has_started", [False, True])
+def test_ctrl_c_while_a_call_is_handed_to_the_loop_leaves_nothing_running(monkeypatch, has_started):
+    loop = BackgroundLoop()
+    started = threading.Event()
+
+    async def running_loop():
+        return asyncio.get_running_loop()
+
+    async def work():
+        started.set()
+        await asyncio.Event().wait()
+
+    def interrupt_once(callback):
+        monkeypatch.undo()
+        if has_started:
+            event_loop.call_soon_threadsafe(callback)
+            assert started.wait(30)
+        raise KeyboardInterrupt
+
+    event_loop = loop.call(running_loop())
+    monkeypatch.setattr(event_loop, "call_soon_threadsafe", interrupt_once)
+    coroutine = work()
+
+    with pytest.raises(KeyboardInterrupt):
+        loop.call(coroutine)
+
+    assert inspect.getcoroutinestate(coroutine) == inspect.CORO_CLOSED
+    assert started.is_set() == has_started
+    loop.close(nothing)
 
 
 @pytest.mark.slow
