@@ -76,6 +76,10 @@ def test_sandbox_waits_while_the_kubelet_reports_a_memory_use_above_the_ceiling(
         assert memory is None or memory["reserved"] == "32Mi"
         return whole_bytes(memory["used"]) if memory else 0
 
+    def is_placed_after_a_report() -> bool:
+        report_now(cluster, node)
+        return placed()["status"] == "True"
+
     ceiling = ceil(used_percent()) + 2
     flags.set({"sandbox-placement-optimistic-resource-accounting": "true", "best-of-k-memory-ceiling": str(ceiling)})
     size = {"cpu": "1", "memory": "32Mi", "memoryLimit": str(total)}
@@ -84,7 +88,9 @@ def test_sandbox_waits_while_the_kubelet_reports_a_memory_use_above_the_ceiling(
     cluster.wait_for_phase("greedy", namespace=namespace)
     cluster.wait(lambda: used_percent() > ceiling, "the reported use is above the ceiling", namespace=namespace)
 
-    cluster.apply(a_sandbox("late", placement=on_node), namespace)
+    # With a similar size, it would be expected to use as much as the first, and would wait for that reason too.
+    other_size = {"cpu": "50m", "memory": "8Mi", "memoryLimit": "32Mi"}
+    cluster.apply(a_sandbox("late", resources=other_size, placement=on_node), namespace)
 
     assert cluster.wait(placed, "the operator has decided", namespace=namespace)["reason"] == "NoEligibleNode"
     assert used_percent() > ceiling
@@ -96,5 +102,7 @@ def test_sandbox_waits_while_the_kubelet_reports_a_memory_use_above_the_ceiling(
     cluster.exec("greedy", "touch", "/dev/shm/free", namespace=namespace)
 
     cluster.wait(lambda: used_percent() < ceiling, "the reported use has fallen", namespace=namespace)
+    # A young Sandbox counts with the average of its recent measurements, so one low report is not enough.
+    cluster.wait(is_placed_after_a_report, "the expected use has fallen", namespace=namespace)
     cluster.wait_for_phase("late", namespace=namespace)
     assert cluster.phase("greedy", namespace) == names.Phase.RUNNING
