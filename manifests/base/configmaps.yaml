@@ -18,21 +18,21 @@ metadata:
       best-of-k-projected-usage=true
       sandbox-placement-optimistic-resource-accounting=true
     sandberth.dev/keys: |
-      Set flags under data. installed-flags applies only to keys that are not set there. The values in force are in the ConfigMap sandberth-flags-status.
-      sandbox-placement-optimistic-resource-accounting  # switch: count what was created and deleted since the last report
-      sandbox-placement-id-reconciliation  # switch: count every sandbox once, by its ID; wins over the one above
-      best-of-k-sample-size  # K: nodes that one placement compares; a number, or all
-      best-of-k-max-overcommit  # R: CPU that may be promised on a node, in percent of what it has
-      best-of-k-alpha  # weight of the CPU usage in the score, in percent
-      best-of-k-too-many-starting  # switch: cap how many sandboxes may be starting on one node
-      max-starting-instances-per-node  # the cap on starting sandboxes; inactive while the switch above is off
-      best-of-k-sampler  # how the K nodes are drawn: uniform, or deck (more even); inactive while K is all
-      best-of-k-projected-usage  # switch: project a node's usage between reports, and let the score follow expected CPU usage; its installed value is inactive while the first two flags are both off
-      best-of-k-image-locality  # switch: prefer nodes that have the image or are pulling it; inactive while the first two flags are both off
-      best-of-k-memory-score  # switch: score memory as well as CPU; inactive while the first two flags are both off
-      best-of-k-target-load  # fill the oldest nodes to this percentage, so that an autoscaler can remove the others; 0 is off
-      best-of-k-memory-ceiling  # a node whose Sandboxes' limits exceed its memory takes none above this use, in percent; 0 is off
-      best-of-k-cpu-ceiling  # a node whose Sandboxes' sizes exceed its CPUs takes none above this usage, in percent; 0 is off
+      Set flags under data. installed-flags applies only to keys that are not set there. The effective values are in the ConfigMap sandberth-flags-status.
+      sandbox-placement-optimistic-resource-accounting  # true or false: account for Sandboxes created or deleted since a node's last report
+      sandbox-placement-id-reconciliation  # true or false: count every Sandbox exactly once, by ID; overrides the flag above
+      best-of-k-sample-size  # number of nodes compared per placement (K), or "all"
+      best-of-k-max-overcommit  # CPU overcommit ratio (R) in percent
+      best-of-k-alpha  # weight of CPU usage in the score, in percent
+      best-of-k-too-many-starting  # true or false: limit concurrent Sandbox starts per node
+      max-starting-instances-per-node  # maximum concurrent starts per node; inactive while the flag above is off
+      best-of-k-sampler  # how the K nodes are sampled: uniform, or deck (shuffled, weighted by CPU); inactive while K is all
+      best-of-k-projected-usage  # true or false: estimate usage between reports, and score nodes by expected CPU usage; its installed value is inactive while the first two flags are both off
+      best-of-k-image-locality  # true or false: prefer nodes that have the image or are pulling it; inactive while the first two flags are both off
+      best-of-k-memory-score  # true or false: score memory as well as CPU; inactive while the first two flags are both off
+      best-of-k-target-load  # fill the oldest nodes to this percentage, so that the others become empty; 0 is off
+      best-of-k-memory-ceiling  # stop placing on an overcommitted node at this memory usage, in percent; 0 is off
+      best-of-k-cpu-ceiling  # stop placing on an overcommitted node at this expected CPU usage, in percent; 0 is off
 ---
 # The same values as in the annotation above. They apply if sandberth-flags is deleted, or replaced without it.
 apiVersion: v1
@@ -55,4 +55,4 @@ metadata:
   name: sandberth-flags-status
   namespace: sandberth-system
   annotations:
-    kubernetes.io/description: The flags in force, written by the operator. Set flags in sandberth-flags, not here.
+    kubernetes.io/description: The effective flags, written by the operator. Set flags in sandberth-flags, not here.
