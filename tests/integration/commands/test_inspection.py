@@ -257,7 +257,7 @@ def test_explain_command_shows_the_placement_decision_and_why_nodes_were_rejecte
     assert [each["node"] for each in runs["recorded"]["candidates"]] == [small]
     assert (waits["phase"], waits["waits"], waits["now"]["candidates"]) == ("Pending", True, [])
     passed_over = {each["reason"]: each for each in waits["now"]["passedOver"]}
-    assert passed_over["InsufficientMemory"]["lacking"] == f"{small} lacks 1Gi of memory: 3Gi of 4Gi are taken"
+    assert passed_over["InsufficientMemory"]["lacking"] == f"{small} needs 1Gi more memory: 3Gi of 4Gi are taken"
     assert passed_over["Tainted"]["nodes"] == [tainted]
     assert waits["recorded"]["rejected"] == {why: each["count"] for why, each in passed_over.items()}
     node_group.delete("runs")

@@ -152,7 +152,7 @@ def test_explanation_of_a_pending_sandbox_lists_the_node_that_comes_closest_to_f
     obstacle = obstacle_for(fleet, memory_bytes=3 * GIB)
 
     assert (obstacle.reason, obstacle.count, obstacle.nodes) == (Rejection.MEMORY, 12, ("n10", "n0", "n1"))
-    assert obstacle.lacking == "n10 lacks 1Gi of memory: 2Gi of 4Gi are taken"
+    assert obstacle.lacking == "n10 needs 1Gi more memory: 2Gi of 4Gi are taken"
 
 
 def test_explanation_of_the_memory_ceiling_gives_the_use_and_what_young_sandboxes_reserve() -> None:
@@ -193,7 +193,7 @@ def test_placement_explanation_lists_a_full_node_before_a_node_too_small_to_ever
     obstacle = obstacle_for(fleet, cpu_millicores=4100)
 
     assert obstacle.nodes == ("full", "small")
-    assert obstacle.lacking == "full lacks 4100m of CPU at 100 %: 8 of 8 are taken"
+    assert obstacle.lacking == "full needs 4100m more CPU at 100 % overcommit: 8 of 8 are taken"
     assert not obstacle.remedy.startswith("request less")
 
 
@@ -201,7 +201,7 @@ def test_placement_explanation_says_when_pod_requests_leave_too_little_cpu_on_a_
     fleet = a_fleet()
     hold(fleet, "node-a", pod_uid="other", nominal=Resources(0, 0), requests=Requests(7500, 0))
 
-    assert obstacle_for(fleet).lacking == "node-a lacks 500m of CPU by requests: 7500m of 8 are taken"
+    assert obstacle_for(fleet).lacking == "node-a needs 500m more CPU by requests: 7500m of 8 are taken"
 
 
 def test_placement_explanation_names_the_untolerated_taint_or_the_missing_label() -> None:

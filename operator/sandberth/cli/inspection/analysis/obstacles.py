@@ -103,7 +103,8 @@ def _no_lack(_node: Node, _requirements: Requirements, _parameters: Parameters) 
 def _overcommit(node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
     percent = node.overcommit_percent(parameters.overcommit_percent)
     limit = percent * node.facts.allocatable.cpu_millicores // 100
-    return _amount(node.account.held_cpu, requirements.nominal.cpu_millicores, limit, _CORES, f"CPU at {percent} %")
+    what = f"CPU at {percent} % overcommit"
+    return _amount(node.account.held_cpu, requirements.nominal.cpu_millicores, limit, _CORES, what)
 
 
 def _cpu(node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
@@ -170,7 +171,7 @@ def _amount(taken: int, asked: int, limit: int, formats: _Formats, what: str) ->
     never_fits = asked > limit
 
     def text(formatted: Callable[[int], str]) -> str:
-        words = f"lacks {formatted(max(0, lacking))} of {what}: {formatted(taken)} of {formatted(limit)} are taken"
+        words = f"needs {formatted(max(0, lacking))} more {what}: {formatted(taken)} of {formatted(limit)} are taken"
         return f"{words}, and even the total is too small" if never_fits else words
 
     return Lack(lacking, text(formats.exact), never_fits, text(lambda amount: formats.rounded(amount, limit)))
