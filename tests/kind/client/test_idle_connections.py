@@ -121,9 +121,4 @@ def test_following_a_log_neither_loses_nor_repeats_bytes_if_the_kubelet_restarts
 
         cluster.on_node(sandbox.node, "systemctl", "restart", "kubelet")
 
-        output += b"".join(chunks)
-        sandbox.wait_exit(timeout=60)
-        # A busy node sometimes fails to store the last bytes before an exit, and then kubectl lacks them too.
-        assert output == cluster.logs(sandbox.name, sandbox.namespace).encode()
-        assert PAUSING_OUTPUT.startswith(output)
-        assert b"x\n1\n" in output, "nothing arrived after the pause"
+        assert output + b"".join(chunks) == PAUSING_OUTPUT
