@@ -204,6 +204,34 @@ async def test_sandbox_status_mentions_a_slow_pod_create_once_and_not_again_for_
     assert harness.api.verbs() == ["status", "create", "status", "create", "create"], "the delay is reported only once"
 
 
+@pytest.mark.parametrize("loop_iterations", range(6))
+async def test_start_is_counted_and_dated_correctly_however_soon_after_the_create_response_the_pod_runs(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, loop_iterations: int
+) -> None:
+    create = harness.api.create_pod
+    started_at = "2026-01-01T00:00:00Z"
+
+    async def run_pod():
+        for _ in range(loop_iterations):
+            await asyncio.sleep(0)
+        harness.set_pod_status(phase="Running", startTime=started_at)
+
+    async def create_and_run(body):
+        response = await create(body)
+        tasks.create_task(run_pod())
+        return response
+
+    monkeypatch.setattr(harness.api, "create_pod", create_and_run)
+    uid = harness.apply()
+    async with asyncio.TaskGroup() as tasks:
+        await harness.step(uid)
+    await harness.step(uid)
+
+    assert harness.status()["phase"] == "Running"
+    assert harness.state.metrics.registry.get_sample_value("sandberth_start_seconds_count") == 1
+    assert harness.status()["startedAt"] == started_at
+
+
 async def test_pod_create_honours_the_retry_after_header_even_if_the_sandbox_is_reconciled_earlier(
     harness: Harness,
 ) -> None:

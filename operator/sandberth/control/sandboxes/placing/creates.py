@@ -34,7 +34,7 @@ class Creates:
     _waits: Waits
 
     async def send(self, work: Work) -> PodFacts | Wait | Result:
-        """Return the Pod if it has been placed and the Sandbox is unchanged, and a Wait if it was rejected."""
+        """Return a placed Pod if neither it nor the Sandbox has changed meanwhile, and a Wait after a rejection."""
         try:
             pod = await self._send_once(work)
         except Rejected as answer:
@@ -49,8 +49,10 @@ class Creates:
         self._waits.for_quota.remove(work.uid)
         if pod is None or pod.unbound is not None:
             return REQUEUE  # The Pod is already deleted, or still needs a node.
-        # If the Sandbox has changed during the request, its next step must see the new version.
-        return pod if self._reader.is_unchanged(work) else REQUEUE
+        # The next step must see the newest versions. The request ran in a task of its own, so a watch may have
+        # updated the Pod even since the response.
+        is_pod_unchanged = self._state.stores.pods.get(pod.uid) is pod
+        return pod if is_pod_unchanged and self._reader.is_unchanged(work) else REQUEUE
 
     async def _schedule_retry(self, work: Work, unanswered: Unanswered) -> Result:
         self._waits.forget(work.uid)
