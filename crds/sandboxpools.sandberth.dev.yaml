@@ -400,7 +400,7 @@ spec:
                                 quantity(string(self)).isLessThan(quantity('1Pi'))
                               message: memoryLimit must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi
                           ephemeralStorage:
-                            description: Local disk space, from 1Mi to less than 1Pi, such as 10Gi.
+                            description: Local disk space, from 1Mi to less than 1Pi, such as 10Gi. Ignored with podTemplate.
                             x-kubernetes-int-or-string: true
                             maxLength: 64
                             x-kubernetes-validations:
@@ -409,7 +409,7 @@ spec:
                                 quantity(string(self)).isLessThan(quantity('1Pi'))
                               message: ephemeralStorage must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi
                           extended:
-                            description: 'Whole numbers of extended resources, such as nvidia.com/gpu: 1.'
+                            description: 'Whole numbers of extended resources, such as nvidia.com/gpu: 1. Ignored with podTemplate.'
                             type: object
                             maxProperties: 16
                             x-kubernetes-validations:

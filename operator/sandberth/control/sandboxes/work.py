@@ -10,7 +10,7 @@ from sandberth.control.sandboxes.stages import attempt_number
 from sandberth.control.sandboxes.status import Stamp
 from sandberth.kube.names import Network, RunAs
 from sandberth.kube.resources.pods import PodFacts
-from sandberth.kube.resources.sandbox import Decision, Sandbox, SandboxStatus
+from sandberth.kube.resources.sandbox import Decision, Sandbox, SandboxSpec, SandboxStatus
 
 
 @dataclass(slots=True)
@@ -97,7 +97,19 @@ class Work:
             remarks.append(self.notes.claim.miss_message)
         remarks += [f"warning: {text}" for text in self.notes.attempts.warnings]
         remarks += self.network_remarks(pod)
-        template = self.sandbox.spec.pod_template
-        if template is not None and template.spec.get("restartPolicy") is None:
-            remarks.append("restartPolicy is Never, because the template sets none")
+        remarks += _template_remarks(self.sandbox.spec)
         return remarks
+
+
+def _template_remarks(spec: SandboxSpec) -> list[str]:
+    if spec.pod_template is None:
+        return []
+    remarks = []
+    if spec.pod_template.spec.get("restartPolicy") is None:
+        remarks.append("restartPolicy is Never, because the template sets none")
+    # The API accepts these two beside a template, so rejecting them would make stored Sandboxes unreadable.
+    if spec.resources.ephemeral_storage is not None:
+        remarks.append("resources.ephemeralStorage is ignored with podTemplate, so set it in a container's limits")
+    if spec.resources.extended:
+        remarks.append("resources.extended is ignored with podTemplate, so set it in a container's limits")
+    return remarks

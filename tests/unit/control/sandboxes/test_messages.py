@@ -23,6 +23,18 @@ async def test_placed_message_names_a_prefer_no_schedule_taint_unless_it_is_tole
     assert "PreferNoSchedule" not in message_if_tolerated
 
 
+@pytest.mark.parametrize(("field", "value"), [("ephemeralStorage", "1Gi"), ("extended", {"example.com/gpu": 1})])
+async def test_placed_message_names_a_resource_that_is_ignored_with_a_template(field, value):
+    harness = Harness()
+    template = {"spec": {"containers": [{"name": "main", "image": "busybox"}]}}
+
+    await harness.step(harness.apply(image=None, podTemplate=template, resources={field: value}))
+    _, message_without_it = await placed(harness, "plain")
+
+    assert f"resources.{field} is ignored" in harness.status()["conditions"][0]["message"]
+    assert "ignored" not in message_without_it
+
+
 @pytest.mark.parametrize(
     ("pod", "expected"),
     [
