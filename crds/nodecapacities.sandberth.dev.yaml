@@ -51,7 +51,12 @@ spec:
                 format: int32
                 minimum: 1
                 maximum: 10000
-              maxSandboxes: {description: Maximum number of Sandboxes on the node., type: integer, format: int32, minimum: 0, maximum: 1000000}
+              maxSandboxes:
+                description: Maximum number of Sandboxes and warm Pods on the node.
+                type: integer
+                format: int32
+                minimum: 0
+                maximum: 1000000
               maxStarting:
                 description: Maximum number of concurrent Sandbox starts on the node, if the flag best-of-k-too-many-starting is on.
                 type: integer
