@@ -110,6 +110,7 @@ def test_a_volume_is_bound_on_the_chosen_node_and_keeps_its_data_for_the_next_sa
     assert cluster.exec("second", "cat", "/data/note", namespace=namespace) == "kept\n"
 
 
+@pytest.mark.alone  # A worker that other tests keep busy would be a last resort, and so would not be sampled.
 def test_operator_chooses_the_node_for_a_dynamically_provisioned_volume(cluster: ClusterDriver, namespace: str) -> None:
     cluster.apply(a_class(namespace, "kubernetes.io/host-path"))
     try:
