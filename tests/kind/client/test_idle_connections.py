@@ -13,14 +13,16 @@ import pytest
 from sandberth import Client, SandboxEnded
 from tests.integration.support.relay import relayed
 from tests.kind.client.test_files_and_ports import ECHO
-from tests.kind.driver import IMAGE
+from tests.kind.driver import IMAGE, WAIT_FOR_LOG
 
 IDLE_SECONDS = 20
 SILENT_SECONDS = 90
 SMALL = {"cpu": "50m", "memory": "64Mi"}
 # The PAUSING script stops in the middle of a 40 kB line. The container runtime logs such a line in 16 KiB parts, so a
 # reader of the log gets an incomplete line.
-PAUSING = "seq 2000; printf %40000s x; until [ -e /tmp/go ]; do sleep 0.1; done; echo; seq 2000; printf end"
+PAUSING = (
+    f"seq 2000; printf %40000s x; until [ -e /tmp/go ]; do sleep 0.1; done; echo; seq 2000; printf end; {WAIT_FOR_LOG}"
+)
 NUMBERS = b"".join(b"%d\n" % number for number in range(1, 2001))
 PAUSING_OUTPUT = NUMBERS + b"x".rjust(40_000) + b"\n" + NUMBERS + b"end"
 
@@ -116,8 +118,8 @@ def test_following_a_log_neither_loses_nor_repeats_bytes_if_the_kubelet_restarts
     with client.sandbox(image=IMAGE, command=["sh", "-c", PAUSING], until="running", **SMALL) as sandbox:
         chunks = sandbox.log_bytes(follow=True)
         output = read_until_the_pause(chunks)
-        # Let the Sandbox's program continue in two seconds, so that it ends while the kubelet restarts.
-        sandbox.exec(["sh", "-c", "(sleep 2; touch /tmp/go) >/dev/null 2>&1 &"])
+        # Let the Sandbox's program end in two seconds, while the kubelet restarts.
+        sandbox.exec(["sh", "-c", "(sleep 1.5; touch /tmp/go) >/dev/null 2>&1 &"])
 
         cluster.on_node(sandbox.node, "systemctl", "restart", "kubelet")
 

@@ -17,7 +17,7 @@ import pytest
 from sandberth import Client, SandboxNotPlaced
 from sandberth.kube import names
 from tests.kind.busybox import install_busybox
-from tests.kind.driver import IMAGE, a_sandbox, new_namespace
+from tests.kind.driver import IMAGE, WAIT_FOR_LOG, a_sandbox, new_namespace
 
 PORT = 8080
 # Each pytest worker uses its own address and port, so that parallel tests do not collide.
@@ -303,7 +303,7 @@ def test_sandberth_doctor_detects_whether_network_isolation_works(cluster, names
 
 def connects_at_once(client, network):
     """Start a program whose first action is to connect to the public server, and return whether it could."""
-    script = f"timeout 3 bash -c ': </dev/tcp/{PUBLIC}/{PORT}'; echo $?"
+    script = f"timeout 3 bash -c ': </dev/tcp/{PUBLIC}/{PORT}'; echo $?; {WAIT_FOR_LOG}"
     fields = SERVING | {"command": ["sh", "-c", script], "network": network}
     with client.sandbox(until="finished", **fields) as sandbox:
         return {"0\n": True, "124\n": False}[sandbox.logs()]
