@@ -38,6 +38,8 @@ def test_run_open_pool_and_inspect_use_a_tainted_node(cluster, namespace, client
     with user.start("eval", "empty.py", "--no-sandbox-cleanup", **variables) as process:
         output = process.communicate()[0]
 
+    # The provider replaces its first Sandbox once it has read the image's user, and that Pod may still be terminating.
+    cluster.wait(lambda: len(cluster.list("Pod", namespace)) <= 2, "the replaced Pod is gone", namespace=namespace)
     pods = [pod["spec"] for pod in cluster.list("Pod", namespace)]
     found = [(pod["nodeName"], pod["containers"][0]["resources"]["limits"]["ephemeral-storage"]) for pod in pods]
     assert found == [(reserved_node, "100Mi")] * 2, output
