@@ -7,9 +7,9 @@ PARALLEL_PYTEST = GOGC=300 GOMAXPROCS=1 $(BIN)/pytest -q -n $(FILES_AT_ONCE) --d
 
 .PHONY: test-all test-unit test-fast test-python test-main-path test-rest test-slow test-other-paths test-page \
 	test-programs test-integration test-newest test-autoscaler coverage test-kind test-kind-together test-kind-alone \
-	count-evaluations test-gvisor test-kind-up test-kind-down check-frameworks
+	count-evaluations test-gvisor test-kind-up test-kind-down check-frameworks test-benchmarks
 
-test-all: test-programs test-unit test-integration ## all tests that need neither Docker nor minutes each
+test-all: test-programs test-unit test-benchmarks test-integration ## all tests that need neither Docker nor minutes each
 
 test-unit: $(VENV)/.tools ## all unit and property tests
 	$(BIN)/pytest -q -n auto $(UNIT_TESTS)
@@ -28,10 +28,13 @@ test-main-path: $(VENV)/.tools control-plane ## the integration tests of make te
 	$(PARALLEL_PYTEST) --kubelets=builtin -m main_path $$(grep -rlw --include='test_*.py' main_path tests/integration | sort)
 
 test-rest: ## the tests that make test-all adds to make test
-	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-slow test-other-paths
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-slow test-benchmarks test-other-paths
 
 test-slow: $(VENV)/.tools control-plane
 	$(BIN)/pytest -q -n $(FILES_AT_ONCE) --dist worksteal -m slow $$(grep -rl --include='test_*.py' mark.slow $(UNIT_TESTS) | sort)
+
+test-benchmarks: venv ## run each benchmark of make bench-decisions once, without timing it
+	$(BIN)/pytest -q --benchmark-disable tests/long/bench
 
 test-other-paths: test-programs
 	$(PARALLEL_PYTEST) -m "not main_path and not soak" tests/integration
@@ -51,7 +54,7 @@ test-newest: test-programs ## tests that depend on the API server, on the newest
 	SANDBERTH_BUILD=kube-apiserver $(BIN)/python -m sandberth.lab.cluster.programs kube-apiserver
 	SANDBERTH_BUILD=kube-apiserver $(PARALLEL_PYTEST) -m "versions and not soak" tests/integration
 
-test-autoscaler: programs ## Sandboxes and plain Pods under Karpenter (7 minutes; Go builds it once: 4 more)
+test-autoscaler: programs ## Sandboxes and plain Pods under Karpenter (16 minutes; Go builds it once: 4 more)
 	$(BIN)/python -m tests.long.autoscaler.karpenter
 	$(BIN)/pytest -q -s tests/long/autoscaler
 

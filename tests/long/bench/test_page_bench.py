@@ -62,6 +62,7 @@ def composer(fleet: Fleet, decisions: DecisionLog, rows: Rows) -> Callable[[], b
             spread=spread_of(shares_of(fleet)),
             history=[0.1234] * POINTS,
             flags=Flags(),
+            flag_defaults=Flags(),
             entries=decisions.newest_first(),
             history_interval_seconds=5.0,
         )
