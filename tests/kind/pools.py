@@ -7,7 +7,11 @@ SIZE = {"cpu": "100m", "memory": "48Mi"}
 
 
 def ready_pod(cluster, namespace, start, **template):
-    """Create a SandboxPool of size one, and return its Pod once a Sandbox can claim it."""
+    """Create a SandboxPool of size one, and return its Pod once a Sandbox can claim it.
+
+    A Sandbox that must start warm should ask for the Pod's node. If an overloaded kubelet misses one measurement, its
+    node gets a penalty, and a cold start would otherwise win.
+    """
     if "podTemplate" not in template:
         template |= RUNTIME
     spec = {"ready": 1, "start": start, "freeKeys": ["job"], "template": {"spec": {"resources": SIZE, **template}}}

@@ -86,9 +86,11 @@ def check_copies(sandbox, folder):
 def test_exec_and_file_copies_work_across_images_users_and_warm_or_cold_starts(
     cluster, client, tmp_path, *, image, is_warm, user, uid
 ):
+    node = None
     if is_warm:
-        ready_pod(cluster, client.namespace, "OnClaim", image=image, runAs="AlwaysRoot")
-    with client.open(image, run_as="AlwaysRoot", **SIZE) as sandbox:
+        pod = ready_pod(cluster, client.namespace, "OnClaim", image=image, runAs="AlwaysRoot")
+        node = pod["spec"]["nodeName"]
+    with client.open(image, run_as="AlwaysRoot", preferred_node=node, **SIZE) as sandbox:
         assert (sandbox.pod_name != sandbox.name) == is_warm
         check_arguments_and_input(sandbox)
         check_background_process(sandbox)

@@ -181,11 +181,14 @@ def test_tty_mode_forwards_keys_and_window_size_and_restores_the_terminal(start,
 def test_cli_commands_work_on_a_sandbox_whose_warm_pod_has_a_different_name(
     cluster, namespace, client, sandberth, start, *, tmp_path
 ):
-    pod = ready_pod(cluster, namespace, "OnClaim", image=IMAGE)
+    node = cluster.workers[-1]
+    placement = {"nodeSelector": {"kubernetes.io/hostname": node}}
+    pod = ready_pod(cluster, namespace, "OnClaim", image=IMAGE, placement=placement)
+    like_the_pool = ("--cpu", "0.1", "-m", "48 MiB", "--node-selector", f"kubernetes.io/hostname={node}")
     server = ("sh", "-c", f"python3 -um http.server -b 127.0.0.1 -d /tmp & {SLEEPING[2]}")
     (tmp_path / "page").write_text("hello")
 
-    sandberth("run", "-d", "--name", "box", "--cpu", "0.1", "-m", "48 MiB", *PLAIN, *server)
+    sandberth("run", "-d", "--name", "box", *like_the_pool, *PLAIN, *server)
 
     assert client.get("box").pod_name == pod["metadata"]["name"] != "box"
     sandberth("cp", tmp_path / "page", "box:/tmp")

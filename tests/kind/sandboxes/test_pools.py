@@ -16,7 +16,6 @@ COLD = {"other": "label"}
 
 
 def warm_and_cold(client, pod, until="running", **fields):
-    # If an overloaded kubelet misses one measurement, its node gets a penalty, and a cold start would otherwise win.
     warm = client.create(labels={"job": "7"}, preferred_node=pod["spec"]["nodeName"], **SIZE, **fields)
     cold = client.create(labels=COLD, **SIZE, **fields)
     assert [sandbox.wait(until, timeout=90).status.placement.pool for sandbox in (warm, cold)] == ["pool", None]
@@ -106,10 +105,11 @@ def test_deleting_an_unused_warm_pod_does_not_wait_for_its_grace_period(cluster,
 def test_warm_pod_runs_its_program_before_a_sandbox_takes_the_pod_if_the_pool_is_set_to_start_at_once(
     cluster, namespace, client
 ):
-    name = ready_pod(cluster, namespace, "AtOnce", image=IMAGE, command=list(GREETING))["metadata"]["name"]
+    pod = ready_pod(cluster, namespace, "AtOnce", image=IMAGE, command=list(GREETING))
+    name = pod["metadata"]["name"]
     cluster.wait(lambda: cluster.logs(name, namespace) == "hello\n", "the warm Pod runs its program")
 
-    with client.sandbox(image=IMAGE, command=GREETING, **SIZE) as sandbox:
+    with client.sandbox(image=IMAGE, command=GREETING, preferred_node=pod["spec"]["nodeName"], **SIZE) as sandbox:
         assert sandbox.exec(["printenv", "HOSTNAME"]).stdout == f"{name}\n"
         assert sandbox.logs() == "hello\n"
 

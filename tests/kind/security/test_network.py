@@ -174,7 +174,12 @@ def test_sandboxes_keep_their_network_restrictions_after_a_warm_start_a_resume_a
         found = reached_by_each(*((sandbox, targets | closed) for sandbox in (*both, server)))
         assert found == [{"dns", "public", "internet"}, {"isolated"}, set(targets)]
 
-    both = [client.create(network=network, **SERVING) for network in ("Internet", "Isolated")]
+    def start_warm(network):
+        pods = cluster.list("Pod", namespace)
+        pod = next(each for each in pods if each["metadata"]["labels"].get(names.NETWORK_LABEL) == network)
+        return client.create(network=network, preferred_node=pod["spec"]["nodeName"], **SERVING)
+
+    both = [start_warm("Internet"), start_warm("Isolated")]
     assert_closed()
     assert [sandbox.status.placement.pool for sandbox in both] == ["internet", "isolated"]
     cluster.kubectl("delete", names.SANDBOXPOOLS, "--all", "--namespace", namespace)
