@@ -23,7 +23,7 @@ from tests.support.helm import CHART, RELEASE, ROOT, Helm, write_overlay
 
 pytestmark = [pytest.mark.integration, pytest.mark.soak]
 
-PREVIOUS_RELEASE = "097a64e2"
+PREVIOUS_RELEASE = "826fee87"
 
 
 def documented(page, heading, replacements):
