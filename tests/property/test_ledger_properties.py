@@ -344,9 +344,9 @@ class LedgerMachine(RuleBasedStateMachine):
             }
             assert account.held == held
             assert (account.requested.cpu, account.requested.memory) == (held.cpu_millicores, held.memory_bytes)
-            assert (account.sandboxes, account.in_progress) == (len(own), len(pending))
-            assert set(account.reported_only) == only
-            assert set(account.tombstones) == set(model.listings[name])
+            assert (account.sandboxes, account.optimistic.creates_in_progress) == (len(own), len(pending))
+            assert set(account.reconciliation.reported_only) == only
+            assert set(account.reconciliation.tombstones) == set(model.listings[name])
             assert account.reconciled == held + total([LISTED] * len(only))
             self.check_modes(name, account.reconciled, total(pending))
 

@@ -8,21 +8,20 @@ import os
 from bisect import bisect_left
 from dataclasses import dataclass, replace
 from itertools import count, pairwise, permutations, product
-from math import ceil, inf
+from math import ceil
 from random import Random
 
 import pytest
 
 from sandberth.core.accounting.ledger import PodAllocation
-from sandberth.core.accounting.profiles import CPU, MEMORY, RESOURCES
-from sandberth.core.accounting.usage import node_usage
 from sandberth.core.placement import bestofk
-from sandberth.core.placement.ceilings import exceeded_ceiling
+from sandberth.core.placement.ceilings import ceiling_for_claim, ceiling_for_new_pod
 from sandberth.core.placement.eligibility import can_ever_fit, rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.request import Request
 from sandberth.core.placement.score import best_first
 from sandberth.core.resources import ZERO, Requests, Resources
+from sandberth.core.usage.profiles import CPU, MEMORY, RESOURCES
 from sandberth.flags import Flags
 from tests.support.builders import GIB, NOW_S, a_fleet, a_node, a_report, an_allocatable
 from tests.support.virtualcluster import INSTALLED_FLAGS
@@ -165,7 +164,7 @@ class History:
         for fleet in (self.leader, self.standby):
             fleet.ledger.pod_observed(pod.allocation)
             if warm:
-                fleet.ledger.set_warm(attempt_id, warm=True, running_since_s=-inf if waits_for_claim else self.now_s)
+                fleet.mark_warm(attempt_id, waits_for_claim=waits_for_claim, running_at_s=self.now_s)
 
     def claim(self, pod):
         warm_attempt_id = pod.attempt_id
@@ -174,7 +173,7 @@ class History:
         self._log("claim", warm_attempt_id, "as", pod.attempt_id)
         self.leader.ledger.set_warm(warm_attempt_id, warm=False)
         for fleet in (self.leader, self.standby):
-            fleet.ledger.pod_claimed(pod.allocation)
+            fleet.pod_claimed(pod.allocation)
 
     def end(self, pod):
         self._log("end", pod.attempt_id)
@@ -222,10 +221,10 @@ class History:
         return Request(self.leader, kind, PARAMETERS, Random(0), self.now_s)
 
     def expected(self, kind, resource):
-        return self.leader.ledger.usage.learned[resource].estimate(kind.profile).expected
+        return self.leader.usage.estimate(resource, kind.profile).expected
 
     def usage(self, node, resource):
-        return node_usage(self.leader.ledger.account(node), resource, self.now_s).expected
+        return self.leader.nodes[node].usage.forecast(resource, self.now_s).expected
 
     def score(self, node):
         return best_first([self.leader.nodes[node]], self._request(OURS[0]))[0].score
@@ -295,14 +294,14 @@ def a_crowded_history(seed, source):
     return history
 
 
-def lowest_open_ceiling(history, kind, resource, *, adds_pod):
+def lowest_open_ceiling(history, kind, resource, ceiling_for):
     """Return the lowest percentage at which the small node's ceiling admits a Pod or a claim."""
     node = history.leader.nodes["small"]
     without_ceilings = replace(PARAMETERS, cpu_ceiling_percent=0, memory_ceiling_percent=0)
 
     def admits(percent):
         parameters = replace(without_ceilings, **{f"{resource.name.lower()}_ceiling_percent": percent})
-        return exceeded_ceiling(node, kind, parameters, history.now_s, adds_pod=adds_pod) is None
+        return ceiling_for(node, kind, parameters, history.now_s) is None
 
     return bisect_left(range(10_000), True, lo=1, key=admits)
 
@@ -317,7 +316,7 @@ def test_ceiling_counts_a_new_or_warm_pod_exactly_once(seed, source):
 
     for kind, resource, warm in product(OURS, RESOURCES, [False, True]):
         before = history.usage("small", resource)
-        ceiling = lowest_open_ceiling(history, replace(kind, warm=warm), resource, adds_pod=True)
+        ceiling = lowest_open_ceiling(history, replace(kind, warm=warm), resource, ceiling_for_new_pod)
         history.start("small", kind, warm=warm)
 
         assert history.usage("small", resource) == before + history.expected(kind, resource)
@@ -339,7 +338,7 @@ def test_ceiling_counts_only_what_a_claim_adds(seed, source):
             if history.rng.random() < 0.7:
                 history.report("small")
             before = history.usage("small", resource)
-            ceiling = lowest_open_ceiling(history, pod.kind, resource, adds_pod=False)
+            ceiling = lowest_open_ceiling(history, pod.kind, resource, ceiling_for_claim)
             history.claim(pod)
 
             assert before <= history.usage("small", resource) <= before + history.expected(pod.kind, resource)

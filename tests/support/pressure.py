@@ -1,7 +1,6 @@
 """Builds nodes with running Sandboxes and reported usage, for tests of placement under pressure."""
 
 from dataclasses import replace
-from math import inf
 from random import Random
 
 from sandberth.core.accounting.modes import AccountingMode
@@ -35,7 +34,8 @@ def run(fleet, name, requirements, node="a", *, starting=False, warm=False, is_s
     sizes = {"nominal": requirements.nominal, "requests": requirements.requests}
     pod = a_pod(name if is_sandbox else None, pod_uid=name, node_name=node, starting=starting, **sizes)
     fleet.ledger.pod_observed(replace(pod, namespace=namespace))
-    fleet.ledger.set_warm(name, warm=warm, running_since_s=-inf)
+    if warm:
+        fleet.mark_warm(name, waits_for_claim=True)
 
 
 def report(fleet, node="a", *, used_gib=0.0, used_cpu=0, complete=True, age=0, figures=None):

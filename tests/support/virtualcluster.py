@@ -191,7 +191,7 @@ class Replica:
                 if f"/{resource}/" in path:
                     self.observe(path, _copy(body), deleted=False)
         self.state.warm.end_warm_attempts_of_claimed_pods()
-        self.state.ledger.measure_again()
+        self.state.fleet.measure_again()
         api.replicas.append(self)
 
     def observe(self, path, body, deleted):

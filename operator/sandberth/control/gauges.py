@@ -143,9 +143,9 @@ class Gauges(Collector):
             "freshness",
             [(str(kind), freshness.count(kind)) for kind in Freshness],
         )
-        in_progress = sum(account.in_progress for account in accounts)
+        in_progress = sum(account.optimistic.creates_in_progress for account in accounts)
         yield _gauge("sandberth_creates_in_progress", "Creates without a response.", in_progress)
-        zombies = sum(account.zombies for account in accounts)
+        zombies = sum(account.reconciliation.zombies for account in accounts)
         yield _gauge("sandberth_zombies", "Sandboxes reported by a node although their Pod is gone.", zombies)
         with_recent_report = [
             account

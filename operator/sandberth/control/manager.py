@@ -181,7 +181,7 @@ class Operator:
         group.create_task(self.pods.run(), name="pods")
         await self.pods.synced()
         self.state.warm.end_warm_attempts_of_claimed_pods()
-        self.state.ledger.measure_again()
+        self.state.fleet.measure_again()
         self._is_synced = True
         LOG.info(
             "Ready: %d nodes, %d Sandboxes, %d Pods known.",

@@ -20,11 +20,11 @@ from pathlib import Path
 from typing import Any
 
 from sandberth.cli.inspection.analysis.scorerecords import ask_local_process
-from sandberth.core.accounting.measuring import SETTLED_AFTER_SECONDS
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.report import DEFAULT_INTERVAL_SECONDS
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
+from sandberth.core.usage.pod import STEADY_AFTER_SECONDS
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
@@ -116,7 +116,7 @@ class Run:
         """Run a few Sandboxes until they have settled, and delete them."""
         async with open_burst(self._client, self._case, self._resource, self._manifest, Readiness()) as burst:
             await self._start_all(burst, [start] * len(NODES))
-            await asyncio.sleep(SETTLED_AFTER_SECONDS + 2 * DEFAULT_INTERVAL_SECONDS)
+            await asyncio.sleep(STEADY_AFTER_SECONDS + 2 * DEFAULT_INTERVAL_SECONDS)
             await _delete_all(burst)
 
     async def _prepare_nodes(self, workload: Workload) -> None:

@@ -53,8 +53,8 @@ def check(cluster: SimulatedCluster, operator: SimulatedOperator, sandboxes: Ite
             raise InvariantError("I1", f"{node_uid} has no account") from None
         _nothing_without_a_reason(operator, account, pending, node_of_attempt)
         _never_under(cluster, operator, account, pending)
-        if account.reported_only:
-            for attempt_id in account.reported_only:
+        if account.reconciliation.reported_only:
+            for attempt_id in account.reconciliation.reported_only:
                 if not known.counts_by_report(node_uid, attempt_id):
                     raise InvariantError("I3", f"{attempt_id} counts on {name} by a report that must not make it count")
                 if attempt_id in account.allocations:
@@ -119,7 +119,7 @@ def _never_under(
             if (
                 attempt_id in listed
                 and attempt_id not in keys
-                and attempt_id not in account.reported_only
+                and attempt_id not in account.reconciliation.reported_only
                 and known.counts_by_report(account.node_uid, attempt_id)
                 and (account.node_uid, attempt_id) not in known.overruled
             ):
@@ -141,9 +141,9 @@ def checking_subtraction(operator: SimulatedOperator, pod_uid: str) -> Iterator[
         yield
         return
     account = operator.ledger.account(known.nodes[pod.node_name])
-    before = account.optimistic.delta_cpu
+    before = account.optimistic.delta.cpu_millicores
     yield
-    subtracted = before - account.optimistic.delta_cpu
+    subtracted = before - account.optimistic.delta.cpu_millicores
     if known.alive(pod_uid) is None and subtracted < pod.nominal.cpu_millicores:
         raise InvariantError("I11", f"{pod.attempt_id} has ended, and still counts as load on {pod.node_name}")
 
@@ -183,10 +183,12 @@ def check_settled(cluster: SimulatedCluster, operator: SimulatedOperator) -> Non
                 raise InvariantError(
                     "I7", f"{machine.name} runs {truth}; {mode.value} is {account.accounted(mode, operator.now_s)}"
                 )
-        if account.in_progress or (account.tombstones and not account.reported_only):
+        if account.optimistic.creates_in_progress or (
+            account.reconciliation.tombstones and not account.reconciliation.reported_only
+        ):
             raise InvariantError("I7", f"{machine.name}: something is left: {account}")
-        for attempt_id, tombstone in account.tombstones.items():
-            if attempt_id not in account.reported_only or tombstone.listed < ZOMBIE_AT:
+        for attempt_id, tombstone in account.reconciliation.tombstones.items():
+            if attempt_id not in account.reconciliation.reported_only or tombstone.listed < ZOMBIE_AT:
                 raise InvariantError("I7", f"{machine.name}: the end of {attempt_id} is still remembered")
     if ledger._assumed or any(name in operator.knowledge.nodes for name in ledger._without_node):
         raise InvariantError("I7", "capacity is held that belongs to no Pod")
@@ -210,16 +212,11 @@ def ledger_state(ledger: Ledger) -> Any:
     }
 
 
-# A reference to what all accounts share, and a cache that reading fills.
-_NOT_STATE = ("learned", "_cached", "_cached_version")
-
-
 def _plain(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: _plain(item) for key, item in value.items()}
     if isinstance(value, set | list):
         return value.copy()
     if hasattr(value, "__dataclass_fields__") and not isinstance(value, Resources):
-        names = [field.name for field in fields(value) if field.name not in _NOT_STATE]
-        return {name: _plain(getattr(value, name)) for name in names}
+        return {field.name: _plain(getattr(value, field.name)) for field in fields(value)}
     return value

@@ -42,7 +42,7 @@ class HastyTombstones(Ledger):
     def accept_report(self, report: Report, now_s: float) -> bool:
         taken = super().accept_report(report, now_s)
         if taken and report.complete:
-            tombstones = self.account(report.node_uid).tombstones
+            tombstones = self.account(report.node_uid).reconciliation.tombstones
             for attempt_id in [key for key in tombstones if key not in report.sandboxes]:
                 del tombstones[attempt_id]
         return taken

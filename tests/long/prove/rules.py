@@ -161,7 +161,7 @@ class Schedule(Creating):
                 self.cluster.reports_in_transit.remove(message)
         for order, report in old.knowledge.newest.values():
             if self.operator.knowledge.is_newer(order, report):
-                self.operator.ledger.accept_report(report, self.operator.now_s)
+                self.operator.fleet.accept_report(report, self.operator.now_s)
                 self.operator.knowledge.reported(order, report, self.operator.held(self.sandboxes))
 
     def flip(self) -> None:
@@ -180,16 +180,16 @@ class Schedule(Creating):
         if name is None:
             return
         account = operator.ledger.account(operator.knowledge.nodes[name])
-        before = [account.held, account.reconciled, replace(account.optimistic), account.in_progress]
+        before = [account.held, account.reconciled, replace(account.optimistic), account.optimistic.creates_in_progress]
         size = SIZES[self.size()]
         attempt_id = f"t{self.cluster.next()}.1"
         operator.ledger.reserve(attempt_id, account.node_uid, size, REQUESTS[size])
         ours = Pod(f"pod-of-{attempt_id}", attempt_id, attempt_id, attempt_id, name, size, 1 << 60, expected=True)
         operator.run_short_lived_pod(ours.facts(), self.below(3))
-        after = [account.held, account.reconciled, replace(account.optimistic), account.in_progress]
+        after = [account.held, account.reconciled, replace(account.optimistic), account.optimistic.creates_in_progress]
         if before != after:
             raise InvariantError("I6", f"{name} was {before} and is {after}")
-        account.tombstones.pop(attempt_id, None)
+        account.reconciliation.tombstones.pop(attempt_id, None)
 
     # --- Invariant checks ---
 

@@ -23,11 +23,13 @@ from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Una
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.images import Images
+from sandberth.core.placement.fleet import Fleet
 from sandberth.core.resources import Resources
 from sandberth.kube.api.store import Store
 from sandberth.kube.resources.pods import PodFacts
 from tests.long.prove.knowledge import Knowledge
 from tests.long.prove.simulated_cluster import NAMESPACE, REQUESTS, Pod, ReportInTransit, Request
+from tests.support.builders import a_node
 
 
 class _PendingRequest:
@@ -82,6 +84,7 @@ class SimulatedOperator:
 
     def __init__(self) -> None:
         self.ledger = self.ledger_type()
+        self.fleet = Fleet(self.ledger)
         self.knowledge = Knowledge()
         self.pods: Store[PodFacts] = Store()
         self.pods_of: dict[str, set[str]] = {}
@@ -100,7 +103,7 @@ class SimulatedOperator:
             ledger=self.ledger,
             fleet=SimpleNamespace(images=Images(), by_name=lambda _: None),
             pods_of=self.pods_of,
-            warm=WarmPods(self.ledger, now_s=lambda: 0.0),
+            warm=WarmPods(self.fleet, now_s=lambda: 0.0),
             suppress_requeue=lambda _: nullcontext(),
             now_s=lambda: self.now_s,
         )
@@ -132,9 +135,9 @@ class SimulatedOperator:
         old = self.knowledge.nodes.get(name)
         self.knowledge.node_is(name, uid)
         if uid is not None:
-            self.ledger.node_appeared(uid, name)
+            self.fleet.observe_node(a_node(name, uid=uid))
         elif old is not None:
-            self.ledger.node_vanished(old)
+            self.fleet.forget_node(old)
 
     def pod_event(self, facts: PodFacts, *, deleted: bool) -> None:
         if deleted:
@@ -188,7 +191,7 @@ class SimulatedOperator:
         """Deliver a report. Return whether the ledger accepted or dropped it as the model expects."""
         self.now_s += 1
         is_newer = self.knowledge.is_newer(message.order, message.report)
-        taken = self.ledger.accept_report(message.report, self.now_s)
+        taken = self.fleet.accept_report(message.report, self.now_s)
         if is_newer:
             self.knowledge.reported(message.order, message.report, self.held(sandboxes))
         return taken == is_newer

@@ -5,21 +5,21 @@ from operator import attrgetter
 from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.resources import ZERO
+from sandberth.core.usage.cluster import ClusterUsage
+from sandberth.core.usage.pod import PodUsage
 
 RUNNING_SUMS = (
     "held",
     "sandboxes",
     "warm",
     "starting",
-    "in_progress",
+    "optimistic.creates_in_progress",
     "score",
-    "optimistic.in_progress_cpu",
-    "optimistic.in_progress_memory",
+    "optimistic.in_progress",
     "requested",
     "burst_memory",
     "sandbox_cpu_limits",
     "foreign",
-    "usage",
     "placed",
     "others",
 )
@@ -36,5 +36,20 @@ def verify_sums(ledger: Ledger) -> None:
             running = attrgetter(name)(account)
             expected = attrgetter(name)(fresh)
             assert running == expected, f"{node}: {name} is {running}, its allocations say {expected}"
-        reported = sum(account.reported_only.values(), ZERO)
+        reported = sum(account.reconciliation.reported_only.values(), ZERO)
         assert reported == account.reconciled - account.held, f"{node}: the sum of reported-only sandboxes is wrong"
+    for usage in ledger._listeners:
+        _verify_usage(ledger, usage)
+
+
+def _verify_usage(ledger: Ledger, usage: ClusterUsage) -> None:
+    assert usage._pods.keys() == set(ledger._attempts.values()), "the forecast and the ledger know different Pods"
+    for account in ledger.accounts():
+        running = usage._nodes[account.node_name]
+        fresh = running.copy_without_pods(account)
+        for pod in filter(None, map(usage.of_pod, account.allocations.values())):
+            current = PodUsage.unmeasured(pod.allocation)
+            assert (pod.profile, pod.warm) == (current.profile, current.warm), f"the forecast missed a change: {pod}"
+            fresh.add(pod)
+        for name in ("pods", "new_warm_pods", "_sums"):
+            assert getattr(running, name) == getattr(fresh, name), f"{account.node_name}: usage.{name} is wrong"

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from sandberth.core.accounting.profiles import Profile, SizeClass
 from sandberth.core.quantity import cpu_millicores, whole_bytes
+from sandberth.core.usage.profiles import Profile, SizeClass
 from tests.support.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, explained_numbers
 
 ROOT = Path(__file__).parents[3]

@@ -54,7 +54,7 @@ class State:
     admission: AdmissionHistory = field(init=False)
 
     def __post_init__(self) -> None:
-        self.warm = WarmPods(self.fleet.ledger, self.now_s)
+        self.warm = WarmPods(self.fleet, self.now_s)
         self.networks = Networks(lambda: self.settings, self.now_s)  # Inspection commands replace `settings` later.
         self.unbound = UnboundPods(self.api, self.now_s)
         self.admission = AdmissionHistory(self.now_s)

@@ -11,10 +11,10 @@ from typing import Protocol, TypeGuard
 from sandberth.control.cache.accounting import allocation_of, image_use_of, nomination_of, report_of, start_of
 from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.cluster import State
-from sandberth.core.accounting.measuring import SETTLED_AFTER_SECONDS
 from sandberth.core.nodes.facts import NodeSettings
 from sandberth.core.nodes.report import DEFAULT_INTERVAL_SECONDS
 from sandberth.core.placement.fleet import Node as FleetNode
+from sandberth.core.usage.pod import STEADY_AFTER_SECONDS
 from sandberth.kube.resources.nodecapacity import FailingStarts, NodeCapacity, StoredReport
 from sandberth.kube.resources.nodes import NodeObject, node_facts
 from sandberth.kube.resources.objects import moment
@@ -22,8 +22,8 @@ from sandberth.kube.resources.poddecoding import decode_pod
 from sandberth.kube.resources.pods import PLATFORM_MISMATCH, PodFacts
 
 LOG = logging.getLogger(__name__)
-# By this age, a report has shown a Pod running, and its usage has had time to settle since.
-_LONG_IN_USE_SECONDS = SETTLED_AFTER_SECONDS + DEFAULT_INTERVAL_SECONDS
+# By this age, a report has shown a Pod running, and it has had time to become steady since.
+_LONG_IN_USE_SECONDS = STEADY_AFTER_SECONDS + DEFAULT_INTERVAL_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,18 +196,18 @@ class EventHandlers:
         """Apply a node's report, and return the outcome label for `sandberth_reports_total`."""
         if report.node_uid != node.facts.uid:
             return "other-node"
-        zombies_before = node.account.zombies
+        zombies_before = node.account.reconciliation.zombies
         try:
             parsed = report_of(capacity.uid, report)
             is_accepted = self._state.fleet.accept_report(parsed, self._seen_s(report))
         except ValueError as error:
             LOG.warning("The report of NodeCapacity %s cannot be read: %s; keeping the last one", capacity.name, error)
             return "unreadable"
-        if node.account.zombies > zombies_before:
+        if node.account.reconciliation.zombies > zombies_before:
             LOG.warning(
                 "Node %s still runs %d sandboxes whose Pods are gone, as after a force-delete.",
                 capacity.name,
-                node.account.zombies,
+                node.account.reconciliation.zombies,
             )
         return "taken" if is_accepted else "outdated"
 
@@ -247,7 +247,7 @@ class EventHandlers:
             self._unlink_from_owner(old)
             ledger.pod_ended(old.uid, old.attempt_id, old.node_name)
         elif _left_its_pool(old, pod) and pod.node_name:
-            ledger.pod_claimed(allocation_of(pod))
+            self._state.fleet.pod_claimed(allocation_of(pod))
         if new is None:
             self._unlink_from_owner(pod)
         else:

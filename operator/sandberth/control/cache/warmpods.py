@@ -8,12 +8,11 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from math import inf
 from typing import Any, NamedTuple
 
 from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.claimbursts import ClaimBursts
-from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.placement.fleet import Fleet
 from sandberth.kube.names import Network, Phase
 from sandberth.kube.podbuilding.matching import Shape
 from sandberth.kube.podbuilding.warmpod import slot_of
@@ -67,7 +66,7 @@ class CachedPool:
 class WarmPods:
     """The unclaimed Pods of all pools. `notify` is called with the UID of a pool whose Pods or counts changed."""
 
-    def __init__(self, ledger: Ledger, now_s: Callable[[], float]) -> None:
+    def __init__(self, fleet: Fleet, now_s: Callable[[], float]) -> None:
         self.pools: dict[str, dict[str, CachedPool]] = {}  # SandboxPools by namespace, then by name.
         self.pods: dict[str, PodFacts] = {}  # The Pods of all pools, by UID.
         self.by_pool: dict[str, dict[str, PodFacts]] = {}  # Pods by the UID of their pool, then by their own UID.
@@ -80,7 +79,7 @@ class WarmPods:
         self.cleared: dict[str, ClearedNode] = {}
         self.claims = ClaimBursts()
         self.notify: Callable[[str], None] = lambda _: None
-        self._ledger = ledger
+        self._fleet = fleet
         self._now_s = now_s
         # Claimable warm Pods by (namespace, pool UID, template digest), then by node name, then by Pod UID.
         self._ready: dict[tuple[str, str, str], dict[str, dict[str, PodFacts]]] = {}
@@ -132,7 +131,7 @@ class WarmPods:
             for pod in pods.values():
                 warm_attempt_id = cached.pool.attempt_id(slot_of(pod))
                 # Without a Pod UID only the warm attempt ends, and the Pod stays counted for its Sandbox.
-                self._ledger.pod_ended(pod_uid="", attempt_id=warm_attempt_id, node_name=pod.node_name)
+                self._fleet.ledger.pod_ended(pod_uid="", attempt_id=warm_attempt_id, node_name=pod.node_name)
 
     def _pool_named(self, namespace: str, name: str) -> CachedPool | None:
         return self.pools.get(namespace, {}).get(name)
@@ -210,10 +209,12 @@ class WarmPods:
             by_node.setdefault(pod.node_name, {})[pod_uid] = pod
         else:
             _remove(self._ready, key, pod.node_name, pod_uid)
-        running_since_s = self._now_s() if pod.phase == "Running" else inf
-        if pod.warm.on_claim:
-            running_since_s = -inf
-        self._ledger.set_warm(pod.attempt_id or "", warm=not self.is_held(pod_uid), running_since_s=running_since_s)
+        attempt_id = pod.attempt_id or ""
+        if self.is_held(pod_uid):
+            self._fleet.ledger.set_warm(attempt_id, warm=False)
+        else:
+            running_at_s = self._now_s() if pod.phase == "Running" else None
+            self._fleet.mark_warm(attempt_id, waits_for_claim=pod.warm.on_claim, running_at_s=running_at_s)
         self.notify(pod.warm.pool_uid)
 
 

@@ -33,7 +33,7 @@ def shares_of(fleet: Fleet) -> list[float]:
     shares = []
     for node in fleet.nodes.values():
         if node.unschedulable_reason is None:
-            reconciled_cpu = node.account.held_cpu + node.account.reported_only_cpu
+            reconciled_cpu = node.account.reconciled.cpu_millicores
             shares.append(reconciled_cpu / node.facts.allocatable.cpu_millicores)
     return shares
 

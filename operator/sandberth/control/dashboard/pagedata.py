@@ -108,7 +108,7 @@ def scoring_fields(fleet: Fleet, flags: Flags, flag_defaults: Flags) -> dict[str
         "flags": [flag for flag in _flags(flags, flag_defaults) if flag["key"] in _SCORING_FLAGS],
         "pods": {
             "byNode": {account.node_name: len(account.allocations) for account in accounts},
-            "inProgress": sum(account.in_progress for account in accounts),
+            "inProgress": sum(account.optimistic.creates_in_progress for account in accounts),
         },
     }
 

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from sandberth.control.nodes.capacities import fresh_reason, schedulable_reason
 from sandberth.core.accounting.account import Account
+from sandberth.core.accounting.reconciliation import unconfirmed_among
 from sandberth.core.placement.fleet import Fleet, Node
 
 
@@ -79,7 +80,12 @@ class Rows:
 
 def _current_totals(account: Account, cached: _CachedTotals | None) -> _CachedTotals:
     # `changes` counts only what may free room, so the other counters are needed to notice new Pods and reservations.
-    counters = (account.changes, len(account.allocations), account.in_progress, account.reported_only_cpu)
+    counters = (
+        account.changes,
+        len(account.allocations),
+        account.optimistic.creates_in_progress,
+        account.reconciliation.reported_only_size.cpu_millicores,
+    )
     inputs = (account, account.report, counters)
     if cached is not None and cached.inputs == inputs:
         return cached
@@ -87,8 +93,8 @@ def _current_totals(account: Account, cached: _CachedTotals | None) -> _CachedTo
 
 
 def _cpu_totals(account: Account) -> _CpuTotals:
-    unconfirmed = account.unconfirmed_size().cpu_millicores
-    in_progress = account.optimistic.in_progress_cpu
+    unconfirmed = unconfirmed_among(account.allocations.values(), account.report).size.cpu_millicores
+    in_progress = account.optimistic.in_progress.cpu_millicores
     confirmed = account.reconciled.cpu_millicores - unconfirmed - in_progress
     reported = None if account.report is None else account.report.allocated.cpu_millicores
     return _CpuTotals(confirmed, unconfirmed, in_progress, reported)
@@ -115,7 +121,7 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
         memory_used=None if used is None else used.memory_bytes,
         sandboxes=account.sandboxes + _reported_only_sandboxes(account, pool_uids),
         starting=account.starting,
-        zombies=account.zombies,
+        zombies=account.reconciliation.zombies,
         report_age_seconds=None if age is None else max(0, int(age)),
         fresh=fresh.value,
         schedulable=schedulable.value,
@@ -127,7 +133,7 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
 def _reported_only_sandboxes(account: Account, pool_uids: Container[str]) -> int:
     """Count the sandboxes that only the node's report lists, without the warm Pods of pools."""
     count = 0
-    for attempt_id in account.reported_only:
+    for attempt_id in account.reconciliation.reported_only:
         # An attempt's ID begins with the UID of its Sandbox or pool, and a dot.
         owner_uid, _, _ = attempt_id.rpartition(".")
         if owner_uid not in pool_uids:

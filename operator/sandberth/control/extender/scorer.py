@@ -12,8 +12,8 @@ from sandberth.control.extender.history import DecisionHistory, Scored
 from sandberth.control.extender.inprogress import InProgress
 from sandberth.control.extender.protocol import MAX_SCORE, ExtenderRequest, InvalidRequestError, encode_scores
 from sandberth.control.settings import ScoreSettings
-from sandberth.core.accounting.account import MIN_SCORED_CPU
 from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.accounting.sums import MIN_SCORED_CPU
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import Constraints
 from sandberth.core.placement.bestofk import choose, expect_pod

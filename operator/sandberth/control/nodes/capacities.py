@@ -10,7 +10,7 @@ from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import measured_cpu
+from sandberth.core.accounting.reconciliation import unconfirmed_among
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.health import Health
@@ -174,7 +174,7 @@ class Capacities:
         schedulable = next_condition(
             old_schedulable, NodeCapacityCondition.SCHEDULABLE, is_schedulable, reason, now, message=message
         )
-        if not is_cpu_saturated(node.account, now_s):
+        if not is_cpu_saturated(node, now_s):
             return fresh, schedulable
 
         old_saturated = capacity.status.condition(NodeCapacityCondition.CPU_SATURATED)
@@ -196,9 +196,9 @@ def view_of(node: Node, mode: AccountingMode, now_s: float) -> NodeCapacityView:
     failing = FailingStarts(namespaces=tuple(sorted(health.namespaces)), cause=health.cause)
     return NodeCapacityView(
         accounted=Amounts(cpu=format_cpu(accounted.cpu_millicores), memory=format_bytes(accounted.memory_bytes)),
-        in_progress=account.in_progress,
-        unconfirmed=account.unconfirmed(),
-        sandboxes=account.sandboxes + len(account.reported_only),
+        in_progress=account.optimistic.creates_in_progress,
+        unconfirmed=unconfirmed_among(account.allocations.values(), account.report).pods,
+        sandboxes=account.sandboxes + len(account.reconciliation.reported_only),
         failing_starts=failing if health.is_failing else None,
     )
 
@@ -220,12 +220,13 @@ def fresh_reason(account: Account, now_s: float) -> tuple[bool, FreshReason]:
             return True, FreshReason.REPORTED
 
 
-def is_cpu_saturated(account: Account, now_s: float) -> bool:
+def is_cpu_saturated(node: Node, now_s: float) -> bool:
     """Return whether a node has promised more CPU than it has, and uses nearly all of it. Warm Pods are idle."""
-    if not account.sandboxes or now_s > account.measurement.fresh_until_s:
+    account = node.account
+    if not account.sandboxes or not node.usage.is_fresh(now_s):
         return False
     allocatable = account.allocatable.cpu_millicores
-    used = measured_cpu(account, now_s)
+    used = node.usage.measured_cpu(now_s)
     return account.promised_cpu > allocatable and used * 100 >= _SATURATED_CPU_PERCENT * allocatable
 
 

@@ -12,7 +12,7 @@ ZOMBIES = "Zombies"
 
 def report_zombies(state: State, node: Node) -> None:
     """Record an Event about a node's zombies. If rate-limited, a later call records it."""
-    if count := node.account.zombies:
+    if count := node.account.reconciliation.zombies:
         message = (
             f"still runs {count} sandboxes whose Pods are gone, as after a force-delete; only its report shows them"
         )

@@ -10,6 +10,7 @@ from typing import Final
 
 from sandberth.control.nodes.capacities import is_cpu_saturated, schedulable_reason
 from sandberth.core.accounting.account import Account
+from sandberth.core.accounting.reconciliation import unconfirmed_among
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Resources
@@ -116,12 +117,12 @@ NODE_METRICS: Final = (
     NodeMetric(
         "sandberth_node_in_progress_cpu_cores",
         "CPU reserved for Pods whose create has no response yet.",
-        lambda sample: sample.account.optimistic.in_progress_cpu / 1000,
+        lambda sample: sample.account.optimistic.in_progress.cpu_millicores / 1000,
     ),
     NodeMetric(
         "sandberth_node_in_progress_memory_bytes",
         "Memory reserved for Pods whose create has no response yet.",
-        lambda sample: sample.account.optimistic.in_progress_memory,
+        lambda sample: sample.account.optimistic.in_progress.memory_bytes,
     ),
     NodeMetric(
         "sandberth_node_unconfirmed_cpu_cores",
@@ -148,7 +149,7 @@ NODE_METRICS: Final = (
     NodeMetric(
         "sandberth_node_cpu_saturated",
         "1 if the node is overcommitted and nearly all of its CPU is in use, else 0.",
-        lambda sample: float(is_cpu_saturated(sample.account, sample.now_s)),
+        lambda sample: float(is_cpu_saturated(sample.node, sample.now_s)),
     ),
 )
 
@@ -167,7 +168,8 @@ def _sample(node: Node, now_s: float, parameters: Parameters, *, is_standby: boo
     if is_standby:  # Only the leader keeps these sums, as it creates and deletes Pods.
         account = replace(account, optimistic=account.rebuilt_optimistic_sums())
     accounted = account.accounted(parameters.mode, now_s)
-    return NodeSample(node, account, accounted, account.unconfirmed_size(), now_s, parameters.overcommit_percent)
+    unconfirmed = unconfirmed_among(account.allocations.values(), account.report)
+    return NodeSample(node, account, accounted, unconfirmed.size, now_s, parameters.overcommit_percent)
 
 
 def _lines(metric: NodeMetric, samples: list[tuple[str, NodeSample]]) -> Iterator[str]:

@@ -101,7 +101,7 @@ class NodeStatusWriter:
             return False
         report_zombies(self._state, node)
         report_failing_starts(self._state, node)
-        if node.account.in_progress:
+        if node.account.optimistic.creates_in_progress:
             # A Pod create request for this node is still unanswered. Its response may change the node's load without a
             # watch event, so write the NodeCapacity's status again later.
             self.mark_load_changed(uid)

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import is_ready
 from sandberth.control.pools.notes import PoolNotes
-from sandberth.core.placement.ceilings import exceeded_ceiling
+from sandberth.core.placement.ceilings import ceiling_for_claim
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.podbuilding.warmpod import slot_of
@@ -186,7 +186,7 @@ def _take_unclaimable(state: State, inventory: Inventory, notes: PoolNotes, requ
     at_ceiling_since_s = {}
     for name in node_names:
         node = state.fleet.by_name(name)
-        if node is not None and exceeded_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False):
+        if node is not None and ceiling_for_claim(node, requirements, state.flags.parameters, now_s):
             at_ceiling_since_s[name] = notes.at_ceiling_since_s.get(name, now_s)
     notes.at_ceiling_since_s = at_ceiling_since_s
     full = {name for name, since_s in at_ceiling_since_s.items() if now_s - since_s >= _UNCLAIMABLE_AFTER_SECONDS}

@@ -14,6 +14,7 @@ from sandberth.control.sandboxes.status import never_started_message
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.quantity import bytes_text
+from sandberth.core.usage.profiles import MEMORY
 from sandberth.kube.names import FinishedReason, Phase
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import UNSEEN_EXITS, PodFacts
@@ -156,7 +157,7 @@ def _is_nearly_full(fleet: Fleet, node_name: str) -> bool:
     node = fleet.by_name(node_name)
     if node is None:
         return False
-    return node.account.measurement.used.memory_bytes >= _NEARLY_FULL * node.facts.allocatable.memory_bytes
+    return node.usage.breakdown(MEMORY).total >= _NEARLY_FULL * node.facts.allocatable.memory_bytes
 
 
 def _architecture_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:

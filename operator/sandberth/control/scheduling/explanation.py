@@ -3,8 +3,6 @@
 from collections.abc import Sequence
 from datetime import datetime
 
-from sandberth.core.accounting.learning import MIN_SANDBOXES
-from sandberth.core.accounting.profiles import CPU, Profile, Resource
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.ceilings import CEILINGS, Ceiling, needs_larger_node
 from sandberth.core.placement.choice import NodeChoice
@@ -14,6 +12,8 @@ from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.score import ScoredNode
 from sandberth.core.quantity import bytes_text, cores_text, format_cpu
+from sandberth.core.usage.history import MIN_SANDBOXES
+from sandberth.core.usage.profiles import CPU, Profile, Resource
 from sandberth.core.wording import counted
 from sandberth.kube.resources.sandbox import MAX_RECORDED_CANDIDATES, Candidate, Decision, DecisionFlags
 
@@ -160,7 +160,7 @@ def _ceiling_prefix(ceiling: Ceiling) -> str:
 def _estimate_message(resource: Resource, fleet: Fleet, requirements: Requirements, parameters: Parameters) -> str:
     """Say what a Sandbox is expected to use, and where that figure comes from."""
     profile = requirements.profile
-    learned = fleet.ledger.usage.learned[resource]
+    learned = fleet.usage.learned[resource]
     expected = learned.estimate(profile).expected
     rounded = _rounded(expected, resource, profile)
     amount = f"{cores_text(rounded)} CPU" if resource is CPU else bytes_text(rounded)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
 from sandberth.core.placement.bestofk import choose
-from sandberth.core.placement.ceilings import exceeded_ceiling
+from sandberth.core.placement.ceilings import ceiling_for_claim
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import admits_claim
 from sandberth.core.placement.fit import Requirements
@@ -176,7 +176,7 @@ def _no_ready_pod_detail(state: State, node_names: Iterable[str], requirements: 
     if requirements.preferred_node is not None:
         detail += " on spec.placement.preferredNode"
     for node in state.fleet.by_names(node_names):
-        if ceiling := exceeded_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False):
+        if ceiling := ceiling_for_claim(node, requirements, state.flags.parameters, now_s):
             return f"{detail} below the {ceiling.resource.name} ceiling"
     return detail
 

@@ -1,1 +1,1 @@
-"""Counts what each node holds and uses between two reports. Start with `ledger.py`."""
+"""Counts what each node holds between two reports. Start with `optimistic.py`, and then read `ledger.py`."""

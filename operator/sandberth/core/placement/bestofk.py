@@ -16,7 +16,6 @@ simulator all use `choose`, and differ only in their `Request`. The rules of eac
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from math import inf
 from typing import NamedTuple
 
 from sandberth.core.nodes.constraints import Rejection
@@ -72,7 +71,7 @@ def reserve(request: Request, attempt_id: str, node: Node) -> Presence:
     requests = requirements.requests_at(overcommit_percent)
     ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests, requirements.namespace)
     if requirements.warm:
-        ledger.set_warm(attempt_id, warm=True, running_since_s=-inf if requirements.waits_for_claim else inf)
+        request.fleet.mark_warm(attempt_id, waits_for_claim=requirements.waits_for_claim)
     return expect_pod(request, node)
 
 

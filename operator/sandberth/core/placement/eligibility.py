@@ -5,9 +5,10 @@ from dataclasses import replace
 from math import inf
 
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.ceilings import AT_A_CEILING, exceeded_ceiling, needs_larger_node, overcommits_memory
+from sandberth.core.placement.ceilings import AT_A_CEILING, ceiling_for_claim, ceiling_for_new_pod, needs_larger_node
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.overcommitment import new_pod_overcommits_memory
 from sandberth.core.placement.parameters import Parameters
 
 # The rejections that come from limits of Sandberth's own, which kube-scheduler and autoscalers cannot see.
@@ -36,13 +37,13 @@ def rejection(
 def _lack_of_room(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> Rejection | None:
     why_full = _why_full(node, requirements, parameters)
     if why_full is None:
-        ceiling = exceeded_ceiling(node, requirements, parameters, now_s, adds_pod=True)
+        ceiling = ceiling_for_new_pod(node, requirements, parameters, now_s)
         return None if ceiling is None else ceiling.rejection
     if not node.account.warm:
         return why_full
     # A node that only warm Pods fill is not really full, because the Sandbox could take the place of one. If a
     # ceiling forbids even that, it is the real reason.
-    ceiling = exceeded_ceiling(node, requirements, parameters, now_s, adds_pod=False)
+    ceiling = ceiling_for_claim(node, requirements, parameters, now_s)
     if ceiling is not None and _fits_without_warm_pods(node, requirements, parameters):
         return ceiling.rejection
     return why_full
@@ -78,7 +79,7 @@ def own_rules_may_apply(nodes: Collection[Node], requirements: Requirements, par
         return False
     if requirements.requests.memory_burst_bytes > 0:
         return True
-    return any(overcommits_memory(node.account, requirements, adds_pod=True) for node in nodes)
+    return any(new_pod_overcommits_memory(node, requirements) for node in nodes)
 
 
 def admits(node: Node, requirements: Requirements) -> bool:
@@ -108,4 +109,4 @@ def admits_claim(node: Node, requirements: Requirements, parameters: Parameters,
     overcommit_percent = node.overcommit_percent(parameters.overcommit_percent)
     if cpu_after_claim * 100 > overcommit_percent * account.allocatable.cpu_millicores:
         return False
-    return exceeded_ceiling(node, requirements, parameters, now_s, adds_pod=False) is None
+    return ceiling_for_claim(node, requirements, parameters, now_s) is None

@@ -7,11 +7,11 @@ the effective requests of all Pods. Neither sum depends on the accounting mode, 
 
 from dataclasses import dataclass, field
 
-from sandberth.core.accounting.account import MIN_SCORED_CPU
-from sandberth.core.accounting.profiles import Profile, profile_of
+from sandberth.core.accounting.sums import MIN_SCORED_CPU
 from sandberth.core.nodes.constraints import Constraints, Rejection
 from sandberth.core.placement.fleet import Node
 from sandberth.core.resources import Requests, Resources
+from sandberth.core.usage.profiles import Profile, profile_of
 
 UNCONSTRAINED = Constraints()
 

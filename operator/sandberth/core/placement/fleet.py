@@ -1,4 +1,4 @@
-"""The fleet holds every node with its facts, settings and account.
+"""The fleet holds every node with its facts, settings, account and usage.
 
 Nodes are sampled from `schedulable`. Those that are not ready, cordoned, disabled or without CPU are only counted.
 """
@@ -8,10 +8,9 @@ from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from math import inf
 
-from sandberth.core.accounting.account import Account, Allocation
-from sandberth.core.accounting.ledger import Ledger
-from sandberth.core.accounting.profiles import Resource
-from sandberth.core.accounting.usagesums import UsageSums
+from sandberth.core.accounting.account import Account
+from sandberth.core.accounting.allocation import Allocation
+from sandberth.core.accounting.ledger import Ledger, PodAllocation
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Rejection
 from sandberth.core.nodes.facts import NodeFacts, NodeSettings
 from sandberth.core.nodes.health import Health, StartHistory
@@ -20,6 +19,9 @@ from sandberth.core.nodes.report import Report
 from sandberth.core.placement.fillorder import FillOrder
 from sandberth.core.placement.sampling import NodeSet
 from sandberth.core.resources import Requests
+from sandberth.core.usage.cluster import ClusterUsage
+from sandberth.core.usage.node import NodeUsage
+from sandberth.core.usage.profiles import Resource
 
 _NO_SETTINGS = NodeSettings()
 
@@ -28,6 +30,7 @@ _NO_SETTINGS = NodeSettings()
 class Node:
     facts: NodeFacts
     account: Account
+    usage: NodeUsage
     health: Health
     fleet: "Fleet"
     settings: NodeSettings = _NO_SETTINGS
@@ -48,13 +51,22 @@ class Node:
 
     def with_only(self, allocations: Iterable[Allocation]) -> "Node":
         """Return a copy of this node that holds only the given allocations, to find out what would fit then."""
-        usage = {resource: UsageSums(sums.learned, sums.breakdown) for resource, sums in self.account.usage.items()}
-        account = Account(self.facts.uid, self.facts.name, self.facts.allocatable, usage=usage)
-        account.last_report = self.account.last_report
-        account.measurement = self.account.measurement
+        account = Account(self.facts.uid, self.facts.name, self.facts.allocatable, last_report=self.account.last_report)
+        copy = replace(self, account=account, usage=self.usage.copy_without_pods(account))
         for allocation in allocations:
-            account.add(allocation)
-        return replace(self, account=account)
+            copy.assume(allocation)
+        return copy
+
+    def assume(self, allocation: Allocation) -> None:
+        """Add an allocation to such a copy. A real node changes only through the ledger."""
+        self.account.add(allocation)
+        if (pod := self.fleet.usage.of_pod(allocation)) is not None:
+            self.usage.add(pod)
+
+    def forget(self, allocation: Allocation) -> None:
+        """Undo `assume`."""
+        self.account.remove(allocation)
+        self.usage.remove(allocation.key)
 
     def emptied(self) -> "Node":
         """Return a copy without its Sandboxes and warm Pods."""
@@ -66,6 +78,8 @@ class Fleet:
 
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
+        self.usage = ClusterUsage()
+        ledger.subscribe(self.usage)
         self.images = Images()
         self.starts = StartHistory()
         self.nodes: dict[str, Node] = {}  # The cluster's nodes, by Node UID.
@@ -105,7 +119,7 @@ class Fleet:
             if (previous := self._by_name.get(facts.name)) is not None:
                 self.forget_node(previous.facts.uid)
             account = self.ledger.node_appeared(facts.uid, facts.name)
-            node = Node(facts, account, Health(facts.uid), self)
+            node = Node(facts, account, self.usage.add_node(account), Health(facts.uid), self)
             self.nodes[facts.uid] = node
             self._by_name[facts.name] = node
         elif node.facts == facts:
@@ -128,6 +142,7 @@ class Fleet:
             self.images.forget_node(node.facts.name)
         self._unclassify(node)
         self.ledger.node_vanished(uid)
+        self.usage.forget_node(node.account)
 
     def set_settings(self, uid: str, settings: NodeSettings) -> bool:
         """Apply what the administrator set for a node, and return whether it differs from before."""
@@ -144,7 +159,36 @@ class Fleet:
         if not self.ledger.accept_report(report, now_s):
             return False
         self.reports_count_until_s = max(self.reports_count_until_s, now_s + report.expires_after_seconds)
+        self.usage.measure(self.nodes[report.node_uid].usage, report, now_s)
         return True
+
+    def measure_again(self) -> None:
+        """Divide each node's usage among the Pods of the first list. Call this once, or reports would teach twice."""
+        for node in self.nodes.values():
+            last = node.account.last_report
+            if last.report is not None:
+                self.usage.measure(node.usage, last.report, last.seen_at_s)
+
+    def mark_warm(self, attempt_id: str, *, waits_for_claim: bool, running_at_s: float | None = None) -> None:
+        """Count a Pod as warm. `running_at_s` is when it was seen running, if it was."""
+        allocation = self.ledger.attempt(attempt_id)
+        if allocation is None:
+            return
+        self.ledger.set_warm(attempt_id, warm=True)
+        if waits_for_claim:
+            self.usage.warm_pod_waits(allocation)
+        elif running_at_s is not None:
+            self.usage.warm_pod_runs(allocation, running_at_s)
+
+    def pod_claimed(self, pod: PodAllocation) -> None:
+        """Count a warm Pod as its Sandbox's, which inherits its measured usage."""
+        former = self.ledger.pod(pod.pod_uid)
+        if former is None or former.attempt_id == pod.attempt_id:
+            return
+        warm = self.usage.of_pod(former)
+        claimed = self.ledger.replace_attempt(former, pod)
+        if warm is not None:
+            self.usage.hand_over(warm, claimed)
 
     def _any_node_lists(self, resource: str) -> bool:
         return any(resource in node.facts.allocatable.extended for node in self.nodes.values())

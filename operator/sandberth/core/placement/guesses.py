@@ -30,8 +30,8 @@ def _old_report(node: Node, request: Request) -> int:
         return SEVERE
     if request.parameters.mode is AccountingMode.METRICS:
         return 0
-    any_node_is_measured = now_s <= request.fleet.ledger.usage.fresh_until_s
-    is_outdated = now_s > node.account.measurement.fresh_until_s
+    any_node_is_measured = now_s <= request.fleet.usage.fresh_until_s
+    is_outdated = not node.usage.is_fresh(now_s)
     return MILD if any_node_is_measured and is_outdated else 0
 
 

@@ -15,7 +15,7 @@ from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from sandberth.core.accounting.account import Allocation
+from sandberth.core.accounting.allocation import Allocation
 from sandberth.core.placement.eligibility import can_ever_fit, rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet, Node

@@ -42,7 +42,7 @@ class NamespaceKeys:
         self._profile = requirements.profile
         self._failing = fleet.starts.failing()
         self._learned = [
-            fleet.ledger.usage.learned[ceiling.resource]
+            fleet.usage.learned[ceiling.resource]
             for ceiling in CEILINGS
             if ceiling.percent(parameters) and ceiling.resource.is_learned(self._profile)
         ]

@@ -7,11 +7,10 @@ measured or declared belongs here, and anything that may well be wrong goes into
 from collections.abc import Callable
 
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.profiles import CPU, MEMORY
-from sandberth.core.accounting.usage import measured_cpu, node_usage, scored_usage
 from sandberth.core.nodes.disks import MAX_OVERESTIMATE, usable_disk_bytes
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.request import Request
+from sandberth.core.usage.profiles import CPU, MEMORY
 
 BUSY_CPU_SHARE = 0.9
 
@@ -19,8 +18,8 @@ BUSY_CPU_SHARE = 0.9
 def _full_memory(node: Node, request: Request) -> str | None:
     if request.parameters.mode is AccountingMode.METRICS:
         return None
-    own = node.account.usage[MEMORY].learned.estimate(request.requirements.profile)
-    used = node_usage(node.account, MEMORY, request.now_s).shown + own.shown
+    own = request.fleet.usage.estimate(MEMORY, request.requirements.profile)
+    used = node.usage.forecast(MEMORY, request.now_s).learned + own.learned
     if used <= node.facts.allocatable.memory_bytes:
         return None
     return "its reported memory use leaves no room, and no node with more unused memory was eligible"
@@ -48,10 +47,10 @@ def _busy_cpu(node: Node, request: Request) -> str | None:
     if request.parameters.mode is AccountingMode.METRICS:
         return None
     if request.parameters.projected_usage:
-        used = node_usage(node.account, CPU, request.now_s).shown
-        own = node.account.usage[CPU].learned.estimate(request.requirements.profile).shown
+        used = node.usage.forecast(CPU, request.now_s).learned
+        own = request.fleet.usage.estimate(CPU, request.requirements.profile).learned
     else:
-        used = measured_cpu(node.account, request.now_s)
+        used = node.usage.measured_cpu(request.now_s)
         own = 0
     allocatable = node.facts.allocatable.cpu_millicores
     if used / allocatable < BUSY_CPU_SHARE and used + own <= allocatable:
@@ -61,7 +60,7 @@ def _busy_cpu(node: Node, request: Request) -> str | None:
 
 def expected_cpu_share(node: Node, request: Request) -> float:
     """Return how busy a node will be if its unknown Sandboxes use their whole CPU."""
-    return scored_usage(node.account, CPU, request.now_s) / node.facts.allocatable.cpu_millicores
+    return node.usage.forecast(CPU, request.now_s).scored / node.facts.allocatable.cpu_millicores
 
 
 # The worst comes first. If a rule applies, it returns a message for the Sandbox's status.

@@ -7,7 +7,7 @@ from collections.abc import Callable, Container
 from dataclasses import dataclass, replace
 from math import inf
 
-from sandberth.core.accounting.account import Allocation
+from sandberth.core.accounting.allocation import Allocation
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.eligibility import rejection
 from sandberth.core.placement.fit import Requirements, shortage
@@ -99,7 +99,7 @@ class PreemptionPlan:
             node = self._evict(node, demand)
         else:
             return False
-        node.account.add(self._new_allocation(node, demand))
+        node.assume(self._new_allocation(node, demand))
         self._planned[uid] = node
         self._cleared.pop(uid, None)
         self.kept.add(uid)
@@ -135,9 +135,9 @@ class PreemptionPlan:
         # The Pods most worth keeping go back first: running ones, then starting ones, then those leaving anyway.
         best_first = sorted(warm, key=lambda each: (each.pod_uid in self._leaving, each.starting))
         for allocation in best_first:
-            result.account.add(allocation)
+            result.assume(allocation)
             if not self._fits(result, demand):
-                result.account.remove(allocation)
+                result.forget(allocation)
                 self.victims.append(allocation.pod_uid or "")
         return result
 

@@ -52,7 +52,9 @@ def _without_penalty(node: Node, request: Request) -> ScoredNode:
     terms = terms_of(node, request, accounted)
     age_seconds = account.report_age_seconds(request.now_s)
     severity, guesses = guesses_about(node, request)
-    return ScoredNode(node, terms.load, accounted, account.in_progress, age_seconds, *terms, severity, guesses)
+    return ScoredNode(
+        node, terms.load, accounted, account.optimistic.creates_in_progress, age_seconds, *terms, severity, guesses
+    )
 
 
 def best_first(nodes: Iterable[Node], request: Request) -> list[ScoredNode]:

@@ -87,7 +87,7 @@ class Lifecycle:
 
     def _claim_answered(self, attempt: SimulatedAttempt) -> None:
         attempt.answered = True
-        self._world.replicas[attempt.owner].ledger.pod_claimed(attempt.pod)
+        self._world.replicas[attempt.owner].fleet.pod_claimed(attempt.pod)
         attempt.node.remove_warm(attempt.pod.pod_uid)
         self._registered(attempt)
         if attempt.orphaned:

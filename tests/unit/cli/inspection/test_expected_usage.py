@@ -16,11 +16,11 @@ from sandberth.cli.inspection.analysis.estimate import estimate
 from sandberth.cli.inspection.analysis.explanation import Explanation, now_of
 from sandberth.cli.inspection.analysis.obstacles import obstacles
 from sandberth.control.scheduling.explanation import no_node_message
-from sandberth.core.accounting.profiles import CPU, MEMORY
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests
+from sandberth.core.usage.profiles import CPU, MEMORY
 from sandberth.flags import Flags, read
 from sandberth.kube.resources.sandbox import Sandbox
 from tests.support.builders import (
@@ -43,13 +43,13 @@ LEARNED = "it is expected to use about 6Gi (learned from 3 similar Sandboxes)"
 
 def teach(fleet, resource, used, count, requirements=BURSTING):
     """Show the usage of one young Sandbox and of `count` settled ones."""
-    learned = fleet.ledger.usage.learned[resource]
+    learned = fleet.usage.learned[resource]
     learned.begin_measurement("teacher", 0.0, NOW_S)
     history = learned.open_history(requirements.profile)
     limit = resource.limit(requirements.profile)
-    history.add_young(used, limit, NOW_S, earlier_peak=None)
+    history.add_new(used, limit, NOW_S, earlier_peak=None)
     for number in range(count):
-        history.add_settled(f"uid-{number}", used, limit, NOW_S)
+        history.add_steady(f"uid-{number}", used, limit, NOW_S)
 
 
 def message_after(resource, used, count, requirements=BURSTING):

@@ -2,7 +2,6 @@
 
 import json
 from datetime import UTC, datetime
-from math import inf
 
 import pytest
 
@@ -158,4 +157,4 @@ async def test_claimed_pod_that_is_seen_after_a_restart_is_as_old_as_its_claim(h
 
     harness.state.stores.pods.observe(a_running_pod(node_name="node-a", started_at=ago(3600), claimed=claimed))
 
-    assert (harness.state.ledger.attempt("box-uid.1").running_since_s == -inf) == is_old
+    assert harness.state.ledger.attempt("box-uid.1").is_old == is_old

@@ -111,4 +111,4 @@ def test_node_is_saturated_only_if_it_is_overcommitted_and_known_to_be_busy(size
     fleet.ledger.pod_observed(a_pod(nominal=a_size(size, GIB)))
     fleet.accept_report(a_report(sequence=2, used=a_size(used, GIB)), NOW_S)
 
-    assert is_cpu_saturated(fleet.by_name("node-a").account, NOW_S + age_seconds) is expected
+    assert is_cpu_saturated(fleet.by_name("node-a"), NOW_S + age_seconds) is expected

@@ -8,11 +8,10 @@ import pytest
 from sandberth.control.nodes.metrics import exposition
 from sandberth.control.scheduling.quota import quota_victims
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.profiles import CPU
-from sandberth.core.accounting.usage import scored_usage
 from sandberth.core.nodes.constraints import Constraints
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.preemption import Demand, PreemptionPlan
+from sandberth.core.usage.profiles import CPU
 from sandberth.kube import names
 from sandberth.kube.resources.poddecoding import convert_pod
 from tests.long.prove.sums import verify_sums
@@ -52,11 +51,11 @@ def test_warm_pod_taken_by_a_sandbox_counts_once_whether_the_node_reports_it_und
     assert (account.warm, account.sandboxes) == (1, 0)
 
     for sequence, listed in enumerate(["a.0", "box.1", "box.1"], 3):
-        fleet.ledger.pod_claimed(a_pod("box.1", pod_uid="a-0", node_name="a"))
+        fleet.pod_claimed(a_pod("box.1", pod_uid="a-0", node_name="a"))
         assert {account.accounted(mode, NOW_S) for mode in AccountingMode} == {a_size()}
         fleet.accept_report(a_report("uid-of-a", sequence, allocated=a_size(), sandboxes={listed: a_size()}), NOW_S)
 
-    assert (account.warm, account.sandboxes, account.zombies) == (0, 1, 0)
+    assert (account.warm, account.sandboxes, account.reconciliation.zombies) == (0, 1, 0)
     verify_sums(fleet.ledger)
 
 
@@ -153,7 +152,7 @@ def test_warm_pod_adds_to_the_scored_cpu_usage_of_its_node_only_once_a_sandbox_t
 
     for warm, used in ((True, 0), (False, 1_000)):
         fleet.ledger.set_warm("a.0", warm=warm)
-        assert scored_usage(fleet.by_name("a").account, CPU, NOW_S) == used
+        assert fleet.by_name("a").usage.forecast(CPU, NOW_S).scored == used
 
 
 def test_warm_pods_that_never_start_do_not_use_up_the_cap_on_starting_sandboxes():
@@ -180,4 +179,4 @@ def test_metrics_of_a_standby_count_unreported_pods_without_changing_its_ledger(
     as_standby = exposition(fleet, NOW_S, optimistic, is_standby=True)
 
     assert value_of(as_standby, "sandberth_node_accounted_cpu_cores", node="a") == 2
-    assert fleet.by_name("a").account.optimistic.delta_cpu == 0
+    assert fleet.by_name("a").account.optimistic.delta.cpu_millicores == 0

@@ -33,7 +33,7 @@ async def test_pod_create_without_a_response_is_repeated_unchanged_and_the_pod_i
     assert harness.status()["placement"]["attempt"] == 1
     assert harness.status()["nodeName"] == "node-a"
     assert harness.state.fleet.by_name("node-a") is not None
-    assert [account.in_progress for account in harness.state.ledger.accounts()] == [0]
+    assert [account.optimistic.creates_in_progress for account in harness.state.ledger.accounts()] == [0]
 
 
 async def test_sandbox_tracks_the_pod_from_a_repeated_create_even_if_its_deleted_first_pod_is_still_cached(

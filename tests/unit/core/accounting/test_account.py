@@ -2,11 +2,11 @@
 
 import pytest
 
-from sandberth.core.accounting.account import MAX_TOMBSTONES, Account, Allocation, AllocationState
+from sandberth.core.accounting.account import Account
+from sandberth.core.accounting.allocation import Allocation, AllocationState
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.profiles import CPU
-from sandberth.core.accounting.usage import measured_cpu, node_usage
+from sandberth.core.accounting.reconciliation import MAX_TOMBSTONES, unconfirmed_among
 from sandberth.core.nodes.report import Freshness
 from sandberth.core.resources import ZERO, Requests, Resources
 from tests.support.builders import GIB, NOW_S, a_pod, a_report, a_size, some_requests
@@ -84,19 +84,6 @@ def test_reading_the_load_of_a_node_does_not_modify_the_ledger(ledger: Ledger, a
     assert repr(account) == before
 
 
-def test_reported_usage_counts_only_while_the_report_is_fresh(ledger: Ledger, account: Account) -> None:
-    assert measured_cpu(account, NOW_S) == 0
-    ledger.accept_report(a_report(NODE, used=a_size(800)), NOW_S)
-
-    assert [measured_cpu(account, NOW_S + age) for age in (0, 600, 600.1)] == [800, 800, 0]
-
-
-def test_node_cpu_usage_is_zero_if_the_report_contains_no_usage(ledger: Ledger, account: Account) -> None:
-    ledger.accept_report(a_report(NODE, used=None), NOW_S)
-
-    assert measured_cpu(account, NOW_S) == 0
-
-
 def test_report_age_and_freshness_count_from_when_the_operator_first_saw_the_report(
     ledger: Ledger, account: Account
 ) -> None:
@@ -115,11 +102,11 @@ def test_ledger_counts_how_many_sandbox_pods_are_missing_from_the_last_node_repo
     ledger.pod_observed(a_pod("listed.1", pod_uid="p1"))
     ledger.pod_observed(a_pod("unlisted.1", pod_uid="p2"))
     ledger.pod_observed(a_pod(None, pod_uid="p3"))
-    assert account.unconfirmed() == 2
+    assert unconfirmed_among(account.allocations.values(), account.report).pods == 2
 
     ledger.accept_report(a_report(NODE, sandboxes={"listed.1": a_size()}), NOW_S)
 
-    assert account.unconfirmed() == 1
+    assert unconfirmed_among(account.allocations.values(), account.report).pods == 1
 
 
 @pytest.mark.parametrize(
@@ -172,11 +159,11 @@ def test_ledger_evicts_the_oldest_records_of_ended_pods_beyond_its_limit() -> No
     account = Account(NODE, "node-a")
 
     for number in range(MAX_TOMBSTONES + 2):
-        account.add_tombstone(f"s.{number}", None)
+        account.reconciliation.add_tombstone(f"s.{number}", None)
 
-    assert len(account.tombstones) == MAX_TOMBSTONES
-    assert "s.1" not in account.tombstones
-    assert "s.2" in account.tombstones
+    assert len(account.reconciliation.tombstones) == MAX_TOMBSTONES
+    assert "s.1" not in account.reconciliation.tombstones
+    assert "s.2" in account.reconciliation.tombstones
 
 
 def test_removing_an_allocation_from_a_node_frees_every_kind_of_resource_that_it_held() -> None:
@@ -188,19 +175,22 @@ def test_removing_an_allocation_from_a_node_frees_every_kind_of_resource_that_it
     account.add(allocation)
     assert (account.requested.cpu, account.requested.memory, account.requested.ephemeral_storage) == (5, 6, 7)
     assert account.requested.extended["vendor/gpu"] == 2
-    assert (account.optimistic.in_progress_cpu, account.optimistic.in_progress_memory) == (8, 9 * GIB)
+    assert (account.optimistic.in_progress.cpu_millicores, account.optimistic.in_progress.memory_bytes) == (8, 9 * GIB)
 
     account.remove(allocation)
 
     assert (account.requested.cpu, account.requested.memory, account.requested.ephemeral_storage) == (0, 0, 0)
     assert account.requested.extended["vendor/gpu"] == 0
-    assert (account.optimistic.in_progress_cpu, account.optimistic.in_progress_memory, account.in_progress) == (0, 0, 0)
+    assert (
+        account.optimistic.in_progress.cpu_millicores,
+        account.optimistic.in_progress.memory_bytes,
+        account.optimistic.creates_in_progress,
+    ) == (0, 0, 0)
     assert (account.held, account.starting, account.sandboxes) == (ZERO, 0, 0)
 
 
-def test_newly_added_node_has_no_report_and_no_usage() -> None:
+def test_newly_added_node_has_no_report() -> None:
     account = Account(NODE, "node-a")
 
     assert account.report_expired(-1e12)
     assert account.report_age_seconds(NOW_S) is None
-    assert node_usage(account, CPU, NOW_S).expected == 0

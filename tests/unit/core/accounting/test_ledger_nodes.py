@@ -28,14 +28,14 @@ def test_node_recreated_with_the_same_name_gets_its_pods_and_reservations_back(l
 
     account = ledger.account("new-uid")
     assert held(ledger, "new-uid") == a_size(2_000, 2 * GIB)
-    assert (account.sandboxes, account.in_progress) == (2, 1)
+    assert (account.sandboxes, account.optimistic.creates_in_progress) == (2, 1)
     with pytest.raises(KeyError):
         ledger.account(NODE)
 
     ledger.release(X)
     ledger.pod_ended("seen", "seen.1", "node-a")
     assert held(ledger, "new-uid") == ZERO
-    assert account.in_progress == 0
+    assert account.optimistic.creates_in_progress == 0
 
 
 def test_recreated_node_takes_over_the_allocations_even_before_the_old_node_is_seen_as_deleted(ledger: Ledger) -> None:

@@ -18,11 +18,11 @@ def test_ledger_counts_a_pod_once_if_the_watch_event_precedes_the_create_respons
 
     ledger.pod_observed(a_pod())
     assert held(ledger) == SIZE
-    assert ledger.account(NODE).in_progress == 1
+    assert ledger.account(NODE).optimistic.creates_in_progress == 1
 
     ledger.create_answered(a_pod(), 10)
     assert held(ledger) == SIZE
-    assert ledger.account(NODE).in_progress == 0
+    assert ledger.account(NODE).optimistic.creates_in_progress == 0
     assert optimistic(ledger) == SIZE
 
 
@@ -53,7 +53,7 @@ def test_ended_pod_holds_no_capacity_regardless_of_late_and_repeated_events(
 
     account = ledger.account(NODE)
     assert account.held == account.reconciled == ZERO
-    assert (account.in_progress, account.starting, account.sandboxes) == (0, 0, 0)
+    assert (account.optimistic.creates_in_progress, account.starting, account.sandboxes) == (0, 0, 0)
 
 
 def test_late_create_response_does_not_make_a_pod_that_has_already_ended_hold_capacity(ledger: Ledger) -> None:
@@ -75,7 +75,7 @@ def test_capacity_stays_reserved_for_a_repeated_pod_create_when_the_pod_from_the
 
     ledger.pod_ended("pod-1", X, "node-a")
     assert held(ledger) == SIZE
-    assert (ledger.account(NODE).in_progress, ledger.account(NODE).starting) == (1, 1)
+    assert (ledger.account(NODE).optimistic.creates_in_progress, ledger.account(NODE).starting) == (1, 1)
 
     ledger.create_answered(a_pod(pod_uid="pod-2"), 20)
     assert held(ledger) == SIZE
@@ -119,7 +119,7 @@ def test_reservation_is_released_if_the_create_response_returns_an_existing_pod_
     ledger.create_answered(a_pod(pod_uid="older", node_name="node-b"), 20)
 
     assert (held(ledger), held(ledger, OTHER)) == (ZERO, SIZE)
-    assert ledger.account(OTHER).in_progress == 0
+    assert ledger.account(OTHER).optimistic.creates_in_progress == 0
 
 
 def test_failed_create_stops_counting_as_in_progress_even_if_the_watch_has_shown_its_pod(ledger: Ledger) -> None:
@@ -127,7 +127,7 @@ def test_failed_create_stops_counting_as_in_progress_even_if_the_watch_has_shown
     ledger.pod_observed(a_pod())
 
     ledger.release(X)
-    assert ledger.account(NODE).in_progress == 0
+    assert ledger.account(NODE).optimistic.creates_in_progress == 0
 
     ledger.pod_ended("pod-1", X, "node-a")
     assert held(ledger) == ZERO
@@ -145,7 +145,7 @@ def test_create_response_ends_the_reservation_even_if_the_pod_has_already_been_r
     ledger.pod_ended("pod-2", X, "node-a")
 
     assert held(ledger) == ZERO
-    assert ledger.account(NODE).in_progress == 0
+    assert ledger.account(NODE).optimistic.creates_in_progress == 0
 
 
 def test_rejected_pod_create_does_not_remove_the_load_of_a_zombie_with_the_same_id(ledger: Ledger) -> None:
@@ -243,7 +243,7 @@ def test_pods_with_an_empty_sandbox_id_count_as_ordinary_pods_that_belong_to_no_
     ledger.pod_ended("pod-4", "", "node-a")
 
     assert held(ledger) == a_size(2_000, 2 * GIB)
-    assert not ledger.account(NODE).tombstones
+    assert not ledger.account(NODE).reconciliation.tombstones
 
 
 def test_pod_that_had_ended_when_first_seen_adds_no_load_even_if_a_node_report_lists_it(ledger: Ledger) -> None:
@@ -265,7 +265,7 @@ def test_reservation_is_held_until_the_create_response_even_if_the_watch_shows_t
     ledger.create_answered(a_pod(), 10)
 
     assert held(ledger) == ZERO
-    assert ledger.account(NODE).in_progress == 0
+    assert ledger.account(NODE).optimistic.creates_in_progress == 0
 
 
 def test_ledger_treats_a_created_pod_as_deleted_if_the_watch_has_caught_up_and_never_showed_it(
@@ -356,7 +356,7 @@ def test_ended_pod_stops_holding_capacity_even_if_its_last_event_names_no_node(
     ledger.pod_ended("pod-1", attempt_id, node_name)
 
     assert held(ledger) == ZERO
-    assert X in ledger.account(NODE).tombstones
+    assert X in ledger.account(NODE).reconciliation.tombstones
 
 
 def test_ledger_follows_changes_of_a_pods_size_and_starting_state_without_counting_the_pod_twice(
@@ -449,7 +449,7 @@ def test_pod_seen_on_two_nodes_is_recorded_as_ended_on_the_node_where_it_was_las
         ledger.pod_ended("pod-1", X, "node-b")
 
     assert held(ledger) == ZERO
-    assert not ledger.account(NODE).tombstones
+    assert not ledger.account(NODE).reconciliation.tombstones
     report(ledger, 1, X, node_uid=OTHER)
     assert reconciled(ledger, OTHER) == ZERO
 

@@ -54,7 +54,7 @@ def test_pod_listed_in_a_node_report_before_its_watch_event_counts_once_and_not_
 
     account = ledger.account(NODE)
     assert optimistic(ledger) == reconciled(ledger) == SIZE
-    assert (account.in_progress, account.starting) == (0, 0)
+    assert (account.optimistic.creates_in_progress, account.starting) == (0, 0)
 
 
 def test_modules_that_track_node_capacity_do_not_read_the_clock() -> None:
@@ -125,7 +125,7 @@ def test_incomplete_node_report_updates_the_totals_but_not_the_list_of_sandboxes
     report(ledger, 2, "foreign.2", "foreign.3", complete=False)
 
     account = ledger.account(NODE)
-    assert set(account.reported_only) == {"foreign.1"}
+    assert set(account.reconciliation.reported_only) == {"foreign.1"}
     assert account.accounted(AccountingMode.METRICS, NOW_S) == a_size(2_000, 2 * GIB)
 
 
@@ -159,17 +159,17 @@ def test_sandbox_listed_by_three_node_reports_after_its_pod_ended_counts_as_a_zo
 
     report(ledger, 1, X)
     report(ledger, 2, X)
-    assert (account.zombies, reconciled(ledger)) == (0, ZERO)
+    assert (account.reconciliation.zombies, reconciled(ledger)) == (0, ZERO)
 
     report(ledger, 3, X)
-    assert (account.zombies, reconciled(ledger)) == (1, SIZE)
+    assert (account.reconciliation.zombies, reconciled(ledger)) == (1, SIZE)
 
     # The ledger hears of the Pod's end a second time when the finished Pod is deleted.
     ledger.pod_ended("pod-1", X, "node-a")
-    assert (account.zombies, reconciled(ledger)) == (1, SIZE)
+    assert (account.reconciliation.zombies, reconciled(ledger)) == (1, SIZE)
 
     report(ledger, 4)
-    assert (account.zombies, reconciled(ledger)) == (0, ZERO)
+    assert (account.reconciliation.zombies, reconciled(ledger)) == (0, ZERO)
 
 
 def test_sandbox_listed_by_three_consecutive_node_reports_without_any_pod_counts_as_a_zombie(ledger: Ledger) -> None:
@@ -178,12 +178,12 @@ def test_sandbox_listed_by_three_consecutive_node_reports_without_any_pod_counts
 
     for number in range(1, 4):
         report(ledger, number, X)
-        seen.append((account.zombies, reconciled(ledger)))
+        seen.append((account.reconciliation.zombies, reconciled(ledger)))
     report(ledger, 4)
     report(ledger, 5, X)
 
     assert seen == [(0, SIZE), (0, SIZE), (1, SIZE)]
-    assert account.zombies == 0, "only reports in a row make a zombie"
+    assert account.reconciliation.zombies == 0, "only reports in a row make a zombie"
 
 
 def test_sandbox_stops_counting_as_a_zombie_when_its_pod_is_observed_again(ledger: Ledger) -> None:
@@ -193,7 +193,7 @@ def test_sandbox_stops_counting_as_a_zombie_when_its_pod_is_observed_again(ledge
 
     ledger.pod_observed(a_pod())
 
-    assert ledger.account(NODE).zombies == 0
+    assert ledger.account(NODE).reconciliation.zombies == 0
     assert reconciled(ledger) == SIZE
 
 
@@ -204,10 +204,10 @@ def test_ledger_forgets_an_ended_pod_only_after_two_consecutive_node_reports_omi
     assert reconciled(ledger) == ZERO
 
     report(ledger, 3)
-    assert X in ledger.account(NODE).tombstones
+    assert X in ledger.account(NODE).reconciliation.tombstones
 
     report(ledger, 4)
-    assert X not in ledger.account(NODE).tombstones
+    assert X not in ledger.account(NODE).reconciliation.tombstones
 
 
 def test_incomplete_node_reports_do_not_make_the_ledger_forget_an_ended_pod(ledger: Ledger) -> None:
@@ -216,7 +216,7 @@ def test_incomplete_node_reports_do_not_make_the_ledger_forget_an_ended_pod(ledg
     for sequence in (1, 2, 3):
         report(ledger, sequence, complete=False)
 
-    assert X in ledger.account(NODE).tombstones
+    assert X in ledger.account(NODE).reconciliation.tombstones
 
 
 def test_ledger_forgets_several_ended_pods_at_once_when_two_node_reports_omit_them(ledger: Ledger) -> None:
@@ -226,7 +226,7 @@ def test_ledger_forgets_several_ended_pods_at_once_when_two_node_reports_omit_th
     report(ledger, 1)
     report(ledger, 2)
 
-    assert not ledger.account(NODE).tombstones
+    assert not ledger.account(NODE).reconciliation.tombstones
 
 
 # --- Node load in the optimistic accounting mode ---

@@ -17,7 +17,7 @@ def test_releasing_a_reservation_frees_exactly_the_reserved_capacity(ledger: Led
 
     assert held(ledger) == ZERO
     assert ledger.attempt(X) is None
-    assert ledger.account(NODE).in_progress == 0
+    assert ledger.account(NODE).optimistic.creates_in_progress == 0
 
 
 def test_reserving_or_releasing_capacity_twice_for_one_placement_attempt_changes_nothing(ledger: Ledger) -> None:
@@ -88,7 +88,7 @@ def test_capacity_stays_held_from_the_reservation_through_a_successful_pod_creat
     ledger.create_answered(a_pod(), 1_001)
 
     assert held(ledger) == SIZE
-    assert ledger.account(NODE).in_progress == 0
+    assert ledger.account(NODE).optimistic.creates_in_progress == 0
 
 
 def test_reserved_capacity_is_freed_if_the_pod_create_is_rejected_after_a_node_report(ledger: Ledger) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.core.accounting.account import AllocationState
+from sandberth.core.accounting.allocation import AllocationState
 from sandberth.core.resources import ZERO
 from tests.support.builders import a_pod
 from tests.unit.core.accounting.helpers import SIZE, X, held, reserve

@@ -9,11 +9,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sandberth.control.nodes.capacities import is_cpu_saturated
-from sandberth.core.accounting.profiles import MEMORY
-from sandberth.core.accounting.usage import node_usage
 from sandberth.core.placement.request import Request
 from sandberth.core.placement.score import best_first, load_with
 from sandberth.core.resources import Resources
+from sandberth.core.usage.profiles import MEMORY
 from sandberth.flags import Flags
 from sandberth.kube.api.paths import path_of, pool_path
 from sandberth.reporter.kubelet import read_usage
@@ -68,7 +67,7 @@ def account_of(replica):
 
 
 def expected_memory(replica):
-    return node_usage(account_of(replica), MEMORY, now_s()).expected
+    return replica.state.fleet.by_name(NODE).usage.forecast(MEMORY, now_s()).expected
 
 
 @in_virtual_time
@@ -242,7 +241,7 @@ async def test_busy_node_is_cpu_saturated_if_the_limits_of_templates_exceed_it(b
 
         await submit(cluster, builds, a_template(LIMITED), wait_seconds=30)
 
-        assert is_cpu_saturated(account_of(cluster.leader), now_s()) == is_saturated
+        assert is_cpu_saturated(cluster.leader.state.fleet.by_name(NODE), now_s()) == is_saturated
 
 
 @pytest.mark.parametrize(("nano_cores", "has_usage"), [(None, False), (0, False), (1, True)])

@@ -219,7 +219,7 @@ def test_reserved_cpu_request_is_the_nominal_cpu_divided_by_the_overcommit_ratio
     account = fleet.nodes["uid-of-node-a"].account
     assert decision.chosen is not None
     assert (account.held, account.requested.cpu) == (a_size(1_000), 500)
-    assert (account.in_progress, account.starting) == (1, 1)
+    assert (account.optimistic.creates_in_progress, account.starting) == (1, 1)
 
 
 def test_choosing_a_node_does_not_by_itself_reserve_capacity_on_it() -> None:

@@ -6,14 +6,13 @@ from random import Random
 import pytest
 
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.profiles import MEMORY
-from sandberth.core.accounting.usage import node_usage
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.eligibility import admits_claim, can_ever_fit
 from sandberth.core.placement.preemption import Demand, PreemptionPlan
 from sandberth.core.placement.sampling import Sampler
 from sandberth.core.requests import ContainerResources, PodShape, effective_requests
 from sandberth.core.resources import Requests
+from sandberth.core.usage.profiles import MEMORY
 from tests.support.builders import (
     GIB,
     NOW_S,
@@ -133,7 +132,7 @@ def test_idle_sandbox_counts_with_its_reservation_until_it_has_run_for_a_minute(
 
 
 def test_young_sandboxes_that_are_measured_do_not_count_twice():
-    assert node_usage(overcommitted(2).by_name("a").account, MEMORY, NOW_S).expected == 2 * GIB
+    assert overcommitted(2).by_name("a").usage.forecast(MEMORY, NOW_S).expected == 2 * GIB
 
 
 def test_new_sandboxes_count_with_what_older_ones_use():

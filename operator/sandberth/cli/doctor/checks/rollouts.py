@@ -11,12 +11,11 @@ from dataclasses import dataclass
 from sandberth.cli.doctor.checks.finding import Finding, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of
 from sandberth.cli.doctor.checks.objects import skipped
-from sandberth.core.accounting.account import Account, Allocation
+from sandberth.core.accounting.allocation import Allocation
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.nodes.facts import NodeFacts
-from sandberth.core.nodes.health import Health
 from sandberth.core.placement.fit import Requirements, shortage
-from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.fleet import Fleet
 from sandberth.core.resources import ZERO, Requests
 from sandberth.core.wording import counted
 from sandberth.kube.names import WAITS_FOR_NODE, Phase
@@ -45,13 +44,14 @@ class _NodeRequests:
         self.facts = facts
         self.pods = pods
         self.sandboxes = [pod for pod in pods if pod.owner_uid and not pod.deleting]
-        account = Account(facts.uid, facts.name, facts.allocatable)
-        self._node = Node(facts, account, Health(facts.uid), Fleet(Ledger()))
+        fleet = Fleet(Ledger())
+        fleet.observe_node(facts)
+        self._node = fleet.nodes[facts.uid].emptied()
         for pod in pods:
             self.add(pod.uid, pod.requests)
 
     def add(self, key: str, requests: Requests) -> None:
-        self._node.account.add(Allocation(key, None, self.facts.name, ZERO, requests, starting=False))
+        self._node.assume(Allocation(key, None, self.facts.name, ZERO, requests, starting=False))
 
     def fits(self, requests: Requests) -> bool:
         return shortage(self._node, Requirements(ZERO, requests), overcommit_percent=100) is None

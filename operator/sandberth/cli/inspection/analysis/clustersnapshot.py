@@ -104,7 +104,7 @@ class ClusterSnapshot:
         """Read all objects that placement depends on. Raises ApiError, Unreachable or BrokenStream."""
         await asyncio.gather(self._sandboxes.read(), self._pods.read(), self.refresh())
         self.state.warm.end_warm_attempts_of_claimed_pods()
-        self.state.ledger.measure_again()
+        self.state.fleet.measure_again()
         self.state.ledger.rebuild_optimistic_sums()
 
     async def refresh(self) -> None:

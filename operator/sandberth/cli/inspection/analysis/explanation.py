@@ -12,7 +12,6 @@ from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.unboundpod import UnboundPod, explain_unbound
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims, why_no_pool
 from sandberth.control.cache.cachedsandbox import cached_sandbox
-from sandberth.core.accounting.profiles import CPU, MEMORY, Resource
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.bestofk import choose, rank_all
 from sandberth.core.placement.ceilings import AT_A_CEILING
@@ -21,6 +20,7 @@ from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.guesses import filling_disk
 from sandberth.core.placement.score import ScoredNode
 from sandberth.core.placement.spare import needed_nodes
+from sandberth.core.usage.profiles import CPU, MEMORY, Resource
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.names import SandboxCondition
@@ -138,7 +138,7 @@ def _reported_usage(snapshot: ClusterSnapshot, pod: PodFacts, resource: Resource
     node = None if pod.terminal else snapshot.fleet.by_name(pod.node_name)
     if node is None or node.account.report is None:
         return None
-    figures = resource.figures(node.account.report) or {}
+    figures = resource.samples(node.account.report) or {}
     return figures.get(pod.attempt_id or "")
 
 

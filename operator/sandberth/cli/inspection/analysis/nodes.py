@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.control.nodes.capacities import schedulable_reason
+from sandberth.core.accounting.reconciliation import unconfirmed_among
 from sandberth.core.evenness import Evenness, evenness
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.report import Freshness
@@ -81,6 +82,7 @@ def _row(
     default_percent = snapshot.parameters.overcommit_percent
     is_schedulable, reason = schedulable_reason(node, default_percent, snapshot.now_s)
     report = account.report
+    unconfirmed = unconfirmed_among(account.allocations.values(), report)
     capacity = snapshot.state.stores.capacities.by_name("", facts.name)
     view = None if capacity is None or capacity.owner_node_uid != facts.uid else capacity.status.view
     return NodeRow(
@@ -94,8 +96,8 @@ def _row(
         used=None if report is None else report.used,
         accounted=account.accounted(snapshot.parameters.mode, snapshot.now_s),
         requested=Resources(account.requested.cpu, account.requested.memory),
-        unconfirmed=account.unconfirmed_size(),
-        unconfirmed_count=account.unconfirmed(),
+        unconfirmed=unconfirmed.size,
+        unconfirmed_count=unconfirmed.pods,
         in_progress=0 if view is None else view.in_progress,
         sandboxes=account.sandboxes,
         starting=account.starting,

@@ -7,14 +7,13 @@ from math import inf
 from typing import NamedTuple
 
 from sandberth.cli.inspection.analysis.nodes import natural
-from sandberth.core.accounting.profiles import CPU
-from sandberth.core.accounting.usage import node_usage
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Rejection
 from sandberth.core.placement.ceilings import CEILINGS, Ceiling, needs_larger_node
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
+from sandberth.core.usage.profiles import CPU
 from sandberth.core.wording import counted
 
 LARGER_NODE_REMEDY = "wait for room on a larger node, or add one"
@@ -129,23 +128,23 @@ def _ceiling(ceiling: Ceiling, node: Node, requirements: Requirements, parameter
     resource = ceiling.resource
     formats = _CORES if resource is CPU else _BYTES
     total = resource.amount(node.facts.allocatable)
-    used = node_usage(account, resource, account.last_report.seen_at_s).expected
-    own = account.usage[resource].learned.estimate(requirements.profile).expected
+    used = node.usage.forecast(resource, account.last_report.seen_at_s).expected
+    own = node.fleet.usage.estimate(resource, requirements.profile).expected
     if own > total and needs_larger_node(node, requirements, parameters):
         return _smaller_than_expected(total, own, formats, resource.name)
     limit = total * ceiling.percent(parameters) // 100
-    sandboxes = [each for each in account.allocations.values() if each.attempt_id]
-    young = sum(resource.amount(each.nominal) for each in sandboxes if each.is_young)
+    sandboxes = [pod for pod in node.usage.pods.values() if not pod.warm]
+    of_new = sum(resource.amount(pod.allocation.nominal) for pod in sandboxes if not pod.is_steady)
     verb = "reserved" if resource.is_reserved else "asked for"
 
     def text(formatted: Callable[[int], str]) -> str:
         usage = f"would use {formatted(used)} of {resource.name}"
-        if young:
-            usage += f", with {formatted(young)} {verb} by new Sandboxes in their first minute"
+        if of_new:
+            usage += f", with {formatted(of_new)} {verb} by new Sandboxes in their first minute"
         return f"{usage}; its ceiling of {formatted(limit)} leaves no room for {formatted(own)} more"
 
     rounded_text = text(lambda amount: formats.rounded(amount, total))
-    awaited = "new Sandboxes to show their usage" if young else "the usage to fall"
+    awaited = "new Sandboxes to show their usage" if of_new else "the usage to fall"
     remedy = ceiling_remedy(ceiling, parameters, awaited=awaited)
     return Lack(used - limit, text(formats.exact), rounded_text=rounded_text, remedy=remedy)
 

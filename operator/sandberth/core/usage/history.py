@@ -1,25 +1,28 @@
 """Learns what similar Sandboxes use, and remembers that after they have ended.
 
-    shown    = limit x the highest of three averages, but at least what is reserved
-    expected = (n x shown + (8 - n) x size) / 8, but at least `shown`
+    learned  = limit x the highest of three averages, but at least what is reserved
+    expected = (n x learned + (8 - n) x size) / 8, but at least `learned`
 
-Here n is how many similar ones have settled or ended, up to eight. Each average is a share of the limit:
+Here n is how many similar ones have become steady or ended, up to eight. Each average is a share of the limit:
 
     average  takes in                                                what it is for
-    long     each figure of a settled Sandbox, and the highest of    what they use over their life
-             one that ended young
-    starts   the highest figure of each one's first minute           heavy newcomers among idle sessions
-    recent   the figures of all running ones, for about a minute     a sudden rise
+    long     each sample of a steady Sandbox, and the highest of     what they use over their life
+             one that ended while it was new
+    starts   the highest sample of each one's first minute           heavy newcomers among idle sessions
+    recent   the samples of all running ones, for about a minute     a sudden rise
 
-An average without new figures fades after an hour, and so does n. Before you change any of this, see
-what it costs in `tests/unit/core/accounting/test_situations.py`.
+An average without new samples fades after an hour, and so does n. Before you change any of this, see
+what it costs in `tests/unit/core/usage/test_situations.py`.
 """
 
+from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from math import ceil, inf
 from typing import NamedTuple, TypeVar
 
-from sandberth.core.accounting.profiles import Profile, Resource, SizeClass
+from sandberth.core.usage.pod import PodUsage
+from sandberth.core.usage.profiles import Profile, Resource, SizeClass
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -37,9 +40,9 @@ _MAX_CACHED_PROFILES = 4096
 
 
 class Estimate(NamedTuple):
-    """The score and the ceilings go by `expected`. Only last resorts go by `shown`, which assumes nothing unknown."""
+    """The score and the ceilings go by `expected`. Only last resorts go by `learned`, which assumes nothing unknown."""
 
-    shown: int
+    learned: int
     expected: int
 
 
@@ -68,7 +71,7 @@ class _Average:
         return min(1.0, self.used / self.limits) if self.limits else 0.0
 
     def freshness(self, now_s: float) -> float:
-        """Return 1 for an hour after the last figure, and then less, down to 0 when it is forgotten."""
+        """Return 1 for an hour after the last sample, and then less, down to 0 when it is forgotten."""
         if not self.limits:
             return 0.0
         seconds_left = self.updated_s + FORGOTTEN_AFTER_SECONDS - now_s
@@ -82,21 +85,21 @@ class UsageHistory:
     long: _Average = field(default_factory=_Average)
     starts: _Average = field(default_factory=_Average)
     recent: _Average = field(default_factory=lambda: _Average(_RECENT_HALF_LIFE_SECONDS))
-    sandbox_uids: list[str] = field(default_factory=list)  # Of the first few that have settled or ended.
+    sandbox_uids: list[str] = field(default_factory=list)  # Of the first few that have become steady or ended.
 
-    def add_young(self, used: int, limit: int, now_s: float, *, earlier_peak: int | None) -> None:
+    def add_new(self, used: int, limit: int, now_s: float, *, earlier_peak: int | None) -> None:
         self.recent.add(used, limit, now_s)
         if earlier_peak is None:
             self.starts.add(used, limit, now_s)
         else:
             self.starts.add(max(0, used - earlier_peak), 0, now_s)  # Its limit is already counted.
 
-    def add_settled(self, sandbox_uid: str, used: int, limit: int, now_s: float) -> None:
+    def add_steady(self, sandbox_uid: str, used: int, limit: int, now_s: float) -> None:
         self.recent.add(used, limit, now_s)
         self.add_lasting(sandbox_uid, used, limit, now_s)
 
     def add_lasting(self, sandbox_uid: str, used: int, limit: int, now_s: float) -> None:
-        del self.sandbox_uids[ceil(self.known_sandboxes(now_s)) :]  # One figure must not revive those that have faded.
+        del self.sandbox_uids[ceil(self.known_sandboxes(now_s)) :]  # One sample must not revive those that have faded.
         self.long.add(used, limit, now_s)
         if len(self.sandbox_uids) < MIN_SANDBOXES and sandbox_uid not in self.sandbox_uids:
             self.sandbox_uids.append(sandbox_uid)
@@ -109,10 +112,10 @@ _NO_HISTORY = UsageHistory()
 
 
 class LearnedUsage:
-    """Holds what all nodes have shown about one resource."""
+    """Holds what all nodes have taught about one resource."""
 
     def __init__(self, resource: Resource) -> None:
-        self._resource = resource
+        self.resource = resource
         self._namespaces: dict[str, dict[SizeClass, UsageHistory]] = {}
         self._cache: dict[Profile, Estimate] = {}
         self._now_s = -inf  # The time of the latest measurement.
@@ -132,19 +135,19 @@ class LearnedUsage:
 
     def _compute_estimate(self, profile: Profile) -> Estimate:
         history = self._history_of(profile)
-        size = self._resource.amount(profile)
-        limit = self._resource.limit(profile)
-        reserved = size if self._resource.is_reserved else 0
-        shown = reserved
+        size = self.resource.amount(profile)
+        limit = self.resource.limit(profile)
+        reserved = size if self.resource.is_reserved else 0
+        learned = reserved
         for average in (history.long, history.starts, history.recent):
             beyond_reserved = average.share * limit - reserved
-            shown = max(shown, reserved + round(average.freshness(self._now_s) * beyond_reserved))
+            learned = max(learned, reserved + round(average.freshness(self._now_s) * beyond_reserved))
         unknown_share = 1 - history.known_sandboxes(self._now_s) / MIN_SANDBOXES
-        expected = shown + round(unknown_share * max(0, size - shown))
-        return Estimate(shown, expected)
+        expected = learned + round(unknown_share * max(0, size - learned))
+        return Estimate(learned, expected)
 
     def known_sandboxes(self, profile: Profile) -> int:
-        """Return from how many settled or ended Sandboxes an estimate was learned, up to `MIN_SANDBOXES`."""
+        """Return from how many steady or ended Sandboxes an estimate was learned, up to `MIN_SANDBOXES`."""
         history = self._history_of(profile)
         return len(history.sandbox_uids) if history.long.freshness(self._now_s) else 0
 
@@ -152,7 +155,7 @@ class LearnedUsage:
         return self._namespaces.get(profile.namespace, {}).get(profile.size_class, _NO_HISTORY)
 
     def begin_measurement(self, node_uid: str, background_share: float, now_s: float) -> None:
-        """Note a node's background, and drop the estimates, which its figures are about to change."""
+        """Note a node's background, and drop the estimates, which its samples are about to change."""
         self._now_s = max(self._now_s, now_s)
         self._cache.clear()
         self.version += 1
@@ -160,8 +163,32 @@ class LearnedUsage:
         self._backgrounds[node_uid] = background_share
         self._background_sum += background_share
 
+    def learn_from_running(self, pods: Iterable[PodUsage], now_s: float) -> None:
+        resource = self.resource
+        by_profile: dict[Profile, list[PodUsage]] = defaultdict(list)
+        for pod in pods:
+            by_profile[pod.profile].append(pod)
+        for profile, similar in by_profile.items():
+            history = self.open_history(profile)
+            limit = resource.limit(profile)
+            for pod in similar:
+                used = min(pod.measured[resource], limit)
+                if pod.is_steady:
+                    history.add_steady(pod.allocation.sandbox_uid, used, limit, now_s)
+                else:
+                    history.add_new(used, limit, now_s, earlier_peak=pod.peak.get(resource))
+                    pod.peak[resource] = max(used, pod.peak.get(resource, 0))
+
+    def learn_from_ended(self, pods: Iterable[PodUsage], now_s: float) -> None:
+        """Count the peaks of Pods that ended before they were steady."""
+        resource = self.resource
+        for pod in pods:
+            if resource in pod.peak:
+                history = self.open_history(pod.profile)
+                history.add_lasting(pod.allocation.sandbox_uid, pod.peak[resource], resource.limit(pod.profile), now_s)
+
     def open_history(self, profile: Profile) -> UsageHistory:
-        """Return the history that takes a Sandbox's figures of the current measurement."""
+        """Return the history that takes a Sandbox's samples of the current measurement."""
         history = self._history_of(profile)
         if not history.recent.freshness(self._now_s) and not history.long.freshness(self._now_s):
             history = UsageHistory()

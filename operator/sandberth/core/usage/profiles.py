@@ -18,8 +18,8 @@ class Resource:
     name: str
     amount: Callable[["Resources | Allocatable | Profile"], int]
     limit: Callable[["Profile"], int]
-    figures: Callable[[Report], Mapping[str, int] | None]  # The usage of each Sandbox, by attempt ID.
-    is_reserved: bool  # Then a Pod that has yet to show its usage counts with at least its size.
+    samples: Callable[[Report], Mapping[str, int] | None]  # The usage of each Sandbox, by attempt ID.
+    is_reserved: bool  # Then a Pod whose usage is not known yet counts with at least its size.
 
     def is_learned(self, profile: "Profile") -> bool:
         """Return whether a Sandbox can be expected to use anything but its size."""
@@ -30,14 +30,14 @@ CPU = Resource(
     name="CPU",
     amount=attrgetter("cpu_millicores"),
     limit=attrgetter("cpu_millicores"),
-    figures=attrgetter("sandbox_cpu"),
+    samples=attrgetter("sandbox_cpu"),
     is_reserved=False,
 )
 MEMORY = Resource(
     name="memory",
     amount=attrgetter("memory_bytes"),
     limit=attrgetter("memory_limit_bytes"),
-    figures=attrgetter("sandbox_memory"),
+    samples=attrgetter("sandbox_memory"),
     is_reserved=True,
 )
 RESOURCES = (CPU, MEMORY)

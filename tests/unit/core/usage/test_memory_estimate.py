@@ -7,13 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandberth.core.accounting.learning import MAX_NAMESPACES, LearnedUsage
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.profiles import MEMORY, Profile
-from sandberth.core.accounting.usage import node_usage
 from sandberth.core.placement.eligibility import rejection
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests
+from sandberth.core.usage.history import MAX_NAMESPACES, LearnedUsage
+from sandberth.core.usage.profiles import MEMORY, Profile
 from tests.long.prove.sums import verify_sums
 from tests.support.builders import (
     GIB,
@@ -85,7 +84,7 @@ class Cluster:
 
     def estimate(self, node):
         verify_sums(self.fleet.ledger)
-        return node_usage(self.fleet.by_name(node).account, MEMORY, self.now_s).expected // MIB
+        return self.fleet.by_name(node).usage.forecast(MEMORY, self.now_s).expected // MIB
 
     def takes(self, node, namespace="team"):
         """Fill a node with Sandboxes of 512Mi up to 4Gi, and return their number."""
@@ -181,7 +180,7 @@ def test_what_is_learned_is_bounded_and_the_sizes_of_one_namespace_push_out_no_o
     team = Profile("team", 100, GIB, 4 * GIB)
     many_sizes = [Profile("other", 2**cpu, 2**memory, 2**60) for cpu in range(40) for memory in range(40)]
     for profile in (team, *many_sizes):
-        learned.open_history(profile).add_settled("box", 2 * GIB, profile.memory_limit_bytes, now_s=0)
+        learned.open_history(profile).add_steady("box", 2 * GIB, profile.memory_limit_bytes, now_s=0)
     assert learned.estimate(team).expected == 2 * GIB
     assert learned.estimate(many_sizes[0]).expected == 1
 

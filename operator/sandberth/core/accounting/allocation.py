@@ -1,0 +1,94 @@
+"""Defines the ledger's record of one Pod. `ledger.py` has the table of its states."""
+
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple, Protocol
+
+from sandberth.core.resources import Requests, Resources
+
+
+class AllocationState(Enum):
+    """Says which evidence of a Pod has arrived: the response to its create, its event in the Pod cache, or both."""
+
+    RESERVED = auto()  # The request to create the Pod is unanswered, and the Pod cache shows no Pod.
+    OBSERVED_EARLY = auto()  # The Pod cache shows the Pod, but the request to create it is unanswered.
+    ASSUMED = auto()  # The API server has created the Pod, but the Pod cache does not show it yet.
+    OBSERVED = auto()  # The Pod cache shows the Pod, and no request to create it is unanswered.
+
+
+_CREATE_IS_UNANSWERED = (AllocationState.RESERVED, AllocationState.OBSERVED_EARLY)
+
+
+class Reservation(NamedTuple):
+    node_name: str
+    nominal: Resources
+    requests: Requests
+
+
+@dataclass(slots=True, eq=False)
+class Allocation:
+    """Holds capacity on one node, for the Pod of a Sandbox or for any other Pod."""
+
+    key: str
+    attempt_id: str | None  # Only the Pods of Sandboxes and pools have an attempt ID.
+    node_name: str
+    nominal: Resources
+    requests: Requests
+    starting: bool
+    state: AllocationState = AllocationState.OBSERVED
+    pod_uid: str | None = None
+    reservation: Reservation | None = None  # A reservation exists until the Pod's create request is answered.
+    # The Pod may appear on a node other than the reserved one, for example if a former leader created it. This extra
+    # allocation then holds the capacity on the reserved node until the request to create the Pod is answered.
+    placeholder: "Allocation | None" = None
+    # The UID of a Pod that an earlier create request of this attempt made, and that has now ended. A late response to
+    # that request must not count the Pod again.
+    ended_pod_uid: str | None = None
+    # True if the Pod of `ended_pod_uid` was not on the reserved node, so its end must not be recorded for that node.
+    ended_on_other_node: bool = False
+    # The Pod's resourceVersion at creation. If the Pod cache is newer than this and lacks the Pod, the Pod is gone.
+    created_version: int = 0
+    is_deleted: bool = False  # The API server has accepted this operator's request to delete the Pod.
+    optimistically_removed: bool = False  # The optimistic load no longer includes the Pod, so its end changes nothing.
+    warm: bool = False  # A warm Pod belongs to a pool, and no Sandbox has claimed it.
+    by_extender: bool = False  # The Pod belongs to the scheduler that asks the extender.
+    is_old: bool = False  # It had long been running when this process first saw it.
+    namespace: str = ""
+
+    def set_size(self, nominal: Resources, requests: Requests) -> None:
+        self.nominal = nominal
+        self.requests = requests
+
+    @property
+    def sandbox_uid(self) -> str:
+        return self.key.partition(".")[0]
+
+    @property
+    def cpu_limit_millicores(self) -> int:
+        return max(self.nominal.cpu_millicores, self.requests.cpu_limit_millicores)
+
+    @property
+    def create_is_unanswered(self) -> bool:
+        return self.state in _CREATE_IS_UNANSWERED
+
+    @property
+    def is_observed(self) -> bool:
+        return self.state in (AllocationState.OBSERVED, AllocationState.OBSERVED_EARLY)
+
+    @property
+    def counts_optimistically(self) -> bool:
+        """Return whether optimistic accounting counts the Pod, and so must subtract it when it ends."""
+        return self.attempt_id is not None and not self.create_is_unanswered and not self.optimistically_removed
+
+
+class AllocationListener(Protocol):
+    """Is told of each change after the ledger has made it."""
+
+    def allocation_added(self, allocation: Allocation) -> None: ...
+
+    def allocation_removed(self, allocation: Allocation) -> None: ...
+
+    def allocation_moved(self, allocation: Allocation, former_node_name: str) -> None: ...
+
+    def allocation_changed(self, allocation: Allocation) -> None:
+        """Its size has changed, or whether it is warm."""

@@ -1,0 +1,60 @@
+"""Decides whether a node's Pods may use more than it has, which is where a ceiling applies.
+
+Sandboxes count with their limits, and other Pods with their requests.
+"""
+
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.core.resources import Requests
+from sandberth.core.usage.pod import PodUsage
+from sandberth.core.usage.profiles import CPU
+
+# Load that no request shows counts only above both of these, so that an ordinary system costs no whole Sandbox.
+_MIN_HIDDEN_MILLICORES = 1000
+_MIN_HIDDEN_SHARE = 0.1
+_NOTHING = Requests()
+
+
+def new_pod_overcommits_memory(node: Node, requirements: Requirements) -> bool:
+    return _overcommits_memory(node, added=requirements.requests)
+
+
+def claim_overcommits_memory(node: Node, _requirements: Requirements) -> bool:
+    return _overcommits_memory(node, added=_NOTHING)  # A warm Pod counts with its limit already.
+
+
+def _overcommits_memory(node: Node, added: Requests) -> bool:
+    account = node.account
+    requested = account.requested.memory + added.memory_bytes
+    burst = account.burst_memory + added.memory_burst_bytes
+    return burst > 0 and requested + burst > account.allocatable.memory_bytes
+
+
+def new_pod_overcommits_cpu(node: Node, requirements: Requirements) -> bool:
+    of_new_warm_pods = sum(pod.profile.cpu_millicores for pod in node.usage.new_warm_pods.values())
+    added_limits = requirements.profile.cpu_millicores + of_new_warm_pods
+    return _overcommits_cpu(node, added_limits, other_usage=node.usage.breakdown(CPU).beside_sandboxes)
+
+
+def claim_overcommits_cpu(node: Node, requirements: Requirements) -> bool:
+    # The claimed Pod's limit takes the place of its usage.
+    of_claimed_pod = min((pod.measured.get(CPU, 0) for pod in claimable(node, requirements)), default=0)
+    other_usage = node.usage.breakdown(CPU).beside_sandboxes - of_claimed_pod
+    return _overcommits_cpu(node, requirements.profile.cpu_millicores, other_usage)
+
+
+def _overcommits_cpu(node: Node, added_limits: int, other_usage: int) -> bool:
+    account = node.account
+    allocatable = account.allocatable.cpu_millicores
+    promised = account.promised_cpu + added_limits
+    hidden = other_usage - account.foreign.cpu_millicores
+    if hidden > max(_MIN_HIDDEN_MILLICORES, _MIN_HIDDEN_SHARE * allocatable):
+        promised += hidden
+    return promised > allocatable
+
+
+def claimable(node: Node, requirements: Requirements) -> list[PodUsage]:
+    """Return the warm Pods of the Sandbox's size. Their limits may differ if admission has added a container."""
+    warm = [pod for pod in node.usage.pods.values() if pod.warm and pod.profile.namespace == requirements.namespace]
+    with_equal_limits = [pod for pod in warm if pod.profile == requirements.profile]
+    return with_equal_limits or [pod for pod in warm if pod.allocation.nominal == requirements.nominal]

@@ -1,0 +1,191 @@
+"""Forecasts what a node will use, from its last measurement and from the Pods that it holds now.
+
+    usage = what was measured
+            - what the Sandboxes used that have ended since
+            + what each new Sandbox is expected to use beyond its measured usage
+
+A new one is expected to use what similar ones do (`history.py`). That is looked up for each forecast, so a lesson
+applies to all nodes at once, and the node whose report taught it does not look emptier than the others.
+
+A warm Pod that runs its program is new too, until a report has all of its samples or for at most a minute.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from math import inf
+from typing import NamedTuple
+
+from sandberth.core.accounting.account import Account
+from sandberth.core.nodes.report import Report
+from sandberth.core.resources import Resources
+from sandberth.core.usage.breakdown import Breakdown, break_down
+from sandberth.core.usage.forecast import Forecast
+from sandberth.core.usage.history import LearnedUsage
+from sandberth.core.usage.pod import PodUsage, Stage
+from sandberth.core.usage.profiles import CPU, Resource
+from sandberth.core.usage.smoothing import smoothed_cpu
+from sandberth.core.usage.sums import UsageSums
+
+MEASUREMENT_TTL_SECONDS = 600.0
+
+
+class _Expiry(NamedTuple):
+    fresh_until_s: float = -inf
+    counts_until_s: float = -inf
+
+
+class NodeUsage:
+    __slots__ = ("_account", "_expiry", "_new_at_last_report", "_sums", "new_warm_pods", "pods")
+
+    def __init__(self, account: Account, learned: Mapping[Resource, LearnedUsage]) -> None:
+        self.pods: dict[str, PodUsage] = {}  # By the key of their allocation.
+        self.new_warm_pods: dict[str, PodUsage] = {}  # Those that are not steady.
+        self._account = account
+        self._sums = {resource: UsageSums(each) for resource, each in learned.items()}
+        self._expiry = _Expiry()
+        self._new_at_last_report: list[PodUsage] = []
+
+    # --- what placement asks ---
+
+    def forecast(self, resource: Resource, now_s: float) -> Forecast:
+        account = self._account
+        sums = self._sums[resource]
+        if self.is_measured(now_s):
+            forecast = sums.with_measurement()
+        else:
+            forecast = sums.without_measurement(resource.amount(account.foreign), resource.amount(account.allocatable))
+        if account.reconciliation.reported_only:
+            without_pod = self._of_sandboxes_without_pod(resource, now_s)
+            forecast = forecast._replace(measured=forecast.measured + without_pod)
+        if self.new_warm_pods:
+            growing = (pod for pod in self.new_warm_pods.values() if pod.may_grow(now_s))
+            growth = sum(self._growth(pod, resource, now_s) for pod in growing)
+            forecast = forecast._replace(growth_of_warm_pods=growth)
+        return forecast
+
+    def added_by_claim(self, warm: PodUsage, resource: Resource, now_s: float) -> int:
+        """Return by how much the expected usage grows if a Sandbox claims this warm Pod."""
+        if warm.may_grow(now_s):
+            return 0  # The forecast includes its growth already.
+        return self._growth(warm, resource, now_s)
+
+    def breakdown(self, resource: Resource) -> Breakdown:
+        """Return the last measurement, however old it is."""
+        return self._sums[resource].breakdown
+
+    def measured_cpu(self, now_s: float) -> int:
+        """Return how much of its allocatable CPU the node last used, or 0 if that is too long ago."""
+        return self.breakdown(CPU).total if self.is_measured(now_s) else 0
+
+    def is_measured(self, now_s: float) -> bool:
+        """Return whether forecasts still build on the last measurement."""
+        return now_s <= self._expiry.counts_until_s
+
+    def is_fresh(self, now_s: float) -> bool:
+        """Return whether the node's measurements arrive on time."""
+        return now_s <= self._expiry.fresh_until_s
+
+    def _growth(self, warm: PodUsage, resource: Resource, now_s: float) -> int:
+        own = self._sums[resource].learned.estimate(warm.profile)
+        used = warm.measured.get(resource, 0) if self.is_measured(now_s) else 0
+        return max(0, own.expected - used)
+
+    def _of_sandboxes_without_pod(self, resource: Resource, now_s: float) -> int:
+        samples = self.breakdown(resource).samples if self.is_measured(now_s) else {}
+        used = 0
+        for attempt_id, size in self._account.reconciliation.reported_only.items():
+            reserved = resource.amount(size) if resource.is_reserved else 0
+            used += max(reserved, samples.get(attempt_id, 0))
+        return used
+
+    # --- Pods come, change and go ---
+
+    def add(self, pod: PodUsage) -> None:
+        self.pods[pod.key] = pod
+        self._count(pod)
+
+    def remove(self, key: str) -> None:
+        pod = self.pods.pop(key, None)
+        if pod is not None:
+            self._uncount(pod)
+
+    @contextmanager
+    def changing(self, pod: PodUsage) -> Iterator[None]:
+        """Keep the running sums right while a Pod is changed."""
+        self._uncount(pod)
+        yield
+        self._count(pod)
+
+    def copy_without_pods(self, account: Account) -> "NodeUsage":
+        copy = NodeUsage(account, learned={})
+        copy._sums = {resource: UsageSums(sums.learned, sums.breakdown) for resource, sums in self._sums.items()}
+        copy._expiry = self._expiry
+        return copy
+
+    def _count(self, pod: PodUsage) -> None:
+        for sums in self._sums.values():
+            sums.add(pod)
+        if pod.warm and not pod.is_steady:
+            self.new_warm_pods[pod.key] = pod
+
+    def _uncount(self, pod: PodUsage) -> None:
+        for sums in self._sums.values():
+            sums.remove(pod)
+        self.new_warm_pods.pop(pod.key, None)
+
+    # --- reports ---
+
+    def miss_measurement(self) -> None:
+        self._expiry = self._expiry._replace(fresh_until_s=-inf)
+
+    def measure(self, report: Report, used: Resources, now_s: float) -> None:
+        """Update each Pod's stage and measured usage, and learn from them."""
+        pods = list(self.pods.values())
+        running = [pod for pod in pods if not pod.allocation.starting and pod.is_listed(report)]
+        self._advance_stages(running, report, now_s)
+        pod_uids = {pod.allocation.pod_uid for pod in pods}
+        ended_new = [pod for pod in self._new_at_last_report if pod.allocation.pod_uid not in pod_uids]
+        self._new_at_last_report = [pod for pod in pods if not pod.warm and not pod.is_steady]
+
+        account = self._account
+        for resource, sums in self._sums.items():
+            breakdown = break_down(account, pods, report, resource, resource.amount(used), last=sums.breakdown)
+            self._take_samples(resource, breakdown)
+            background_share = breakdown.background / max(1, resource.amount(account.allocatable))
+            sampled = [pod for pod in running if not pod.warm and pod.key in breakdown.samples]
+            sums.learned.begin_measurement(account.node_uid, min(1.0, background_share), now_s)
+            sums.learned.learn_from_running(sampled, now_s)
+            sums.learned.learn_from_ended(ended_new, now_s)
+
+        fresh_until_s = now_s + report.usage_expires_after_seconds
+        counts_until_s = max(fresh_until_s, now_s + MEASUREMENT_TTL_SECONDS)
+        self._expiry = _Expiry(fresh_until_s, counts_until_s)
+
+    def _advance_stages(self, running: list[PodUsage], report: Report, now_s: float) -> None:
+        for pod in running:
+            if pod.is_steady:
+                continue
+            pod.mark_running(now_s)
+            if not pod.may_grow(now_s) or (pod.warm and _has_all_samples(report, pod)):
+                pod.stage = Stage.STEADY
+        for pod in list(self.new_warm_pods.values()):
+            if not pod.may_grow(now_s):
+                pod.stage = Stage.STEADY
+                del self.new_warm_pods[pod.key]
+
+    def _take_samples(self, resource: Resource, breakdown: Breakdown) -> None:
+        sums = UsageSums(self._sums[resource].learned, breakdown)
+        for key, pod in self.pods.items():
+            sample = breakdown.samples.get(key)
+            if sample is not None and resource is CPU:
+                pod.measured[CPU] = smoothed_cpu(pod, sample, self._account, breakdown)
+            elif sample is not None:
+                pod.measured[resource] = sample
+            sums.add(pod)
+        self._sums[resource] = sums
+
+
+def _has_all_samples(report: Report, pod: PodUsage) -> bool:
+    """That for CPU takes two readings, so the Pod has warmed up by then."""
+    given = [samples for samples in (report.sandbox_cpu, report.sandbox_memory) if samples is not None]
+    return bool(given) and all(pod.key in samples for samples in given)

@@ -1,0 +1,97 @@
+"""Holds the running sums from which a node's usage of one resource is forecast."""
+
+from bisect import bisect_left, insort
+from collections import Counter
+from dataclasses import dataclass, field
+
+from sandberth.core.usage.breakdown import Breakdown
+from sandberth.core.usage.forecast import Forecast
+from sandberth.core.usage.history import LearnedUsage
+from sandberth.core.usage.pod import PodUsage
+from sandberth.core.usage.profiles import Profile
+
+
+@dataclass(slots=True)
+class UsageSums:
+    learned: LearnedUsage = field(compare=False)  # All nodes share it.
+    breakdown: Breakdown = field(default=Breakdown(), compare=False)
+    measured: int = 0  # Of the Sandboxes and warm Pods that are still there.
+    # The measured usage of each Sandbox that is not steady, in ascending order, with 0 for those that have none yet.
+    new: dict[Profile, list[int]] = field(default_factory=dict)
+    steady: Counter[Profile] = field(default_factory=Counter)
+    _cached: Forecast | None = field(default=None, compare=False)
+    _cached_version: int = field(default=0, compare=False)
+
+    def add(self, pod: PodUsage) -> None:
+        used = pod.measured.get(self.learned.resource, 0)
+        self._cached = None
+        self.measured += used
+        if pod.warm:
+            return
+        if pod.is_steady:
+            self.steady[pod.profile] += 1
+        else:
+            insort(self.new.setdefault(pod.profile, []), used)
+
+    def remove(self, pod: PodUsage) -> None:
+        used = pod.measured.get(self.learned.resource, 0)
+        self._cached = None
+        self.measured -= used
+        if pod.warm:
+            return
+        if pod.is_steady:
+            self.steady[pod.profile] -= 1
+            if not self.steady[pod.profile]:
+                del self.steady[pod.profile]
+        else:
+            similar = self.new[pod.profile]
+            similar.remove(used)
+            if not similar:
+                del self.new[pod.profile]
+
+    def with_measurement(self) -> Forecast:
+        if self._cached is None or self._cached_version != self.learned.version:
+            self._cached = self._compute_forecast()
+            self._cached_version = self.learned.version
+        return self._cached
+
+    def without_measurement(self, other_requests: int, allocatable: int) -> Forecast:
+        """Count all Sandboxes like new ones, and other Pods with their requests."""
+        background = other_requests if self.learned.resource.is_reserved else 0
+        margin = other_requests - background
+        growth = 0
+        counts = [(profile, len(similar)) for profile, similar in self.new.items()]
+        counts += self.steady.items()
+        for profile, count in counts:
+            own = self.learned.estimate(profile)
+            growth += count * own.learned
+            margin += count * (own.expected - own.learned)
+        mean_background = round(self.learned.mean_background * allocatable)
+        assumed_background = max(0, mean_background - other_requests)
+        return Forecast(background, 0, growth, margin, assumed_background=assumed_background)
+
+    def _compute_forecast(self) -> Forecast:
+        learned_growth = 0
+        expected_growth = 0
+        for profile, similar in self.new.items():
+            own = self.learned.estimate(profile)
+            learned_growth += _growth(similar, own.learned)
+            expected_growth += _growth(similar, own.expected)
+        background = self.breakdown.background
+        measured = self._still_in_use() - background
+        return Forecast(background, measured, learned_growth, margin=expected_growth - learned_growth)
+
+    def _still_in_use(self) -> int:
+        breakdown = self.breakdown
+        used = breakdown.background + self.measured
+        if breakdown.inflation > 1:
+            # Any of the samples may be the inflated one, so an end frees only what the others cannot account for.
+            accounted_for = min(breakdown.total, round(breakdown.inflation * used))
+            return max(used, accounted_for)
+        return used
+
+
+def _growth(amounts: list[int], target: int) -> int:
+    """Return what it takes to raise all of these sorted amounts to `target`."""
+    below = bisect_left(amounts, target)
+    return below * target - sum(amounts[:below])
