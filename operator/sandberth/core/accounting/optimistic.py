@@ -15,6 +15,8 @@ A total cannot tell which Sandboxes it includes. So a report that overtakes the 
 was taken before the create and arrives after T3 loses it. `reconciliation.py` closes that gap.
 
 The sums are kept in every mode, so the flag `sandbox-placement-optimistic-resource-accounting` can change at any time.
+The rest of E2B's method is in `placement/`: Best-of-K in `bestofk.py`, the score in `load.py`, and the cap on
+starting Sandboxes in `eligibility.py`. Its benchmark is `sandberth simulate --scenario article`.
 """
 
 from dataclasses import dataclass
@@ -53,7 +55,7 @@ class OptimisticLoad:
         self.delta = ZERO
 
     def load(self, mode: AccountingMode) -> Resources:
-        """Return what the score in `placement/load.py` takes as allocated."""
+        """Return what the score takes as allocated."""
         memory = _corrected(mode, self.reported.memory_bytes, self.in_progress.memory_bytes, self.delta.memory_bytes)
         return Resources(self.cpu_load(mode), memory)
 

@@ -3,14 +3,14 @@
 Optimistic accounting has to guess whether a report's total includes a new Sandbox. But a report also lists attempt IDs,
 so with the flag `sandbox-placement-id-reconciliation` the load is the union of the ledger's Sandboxes and the report's:
 
-    event                             the Sandbox is then                    it counts
-    its node is chosen                an allocation in the ledger            once
-    its Pod is created                unconfirmed                            once
-    an older report arrives           unconfirmed still                      once, where a total would lose it
-    a report lists it                 confirmed                              once, even before the create's response
-    its Pod ends                      a tombstone                            no longer, even if it was never listed
-    an older report still lists it    a tombstone still                      no longer
-    two reports omit it               forgotten
+    event                            call                the Sandbox is then   it counts
+    its node is chosen               attempt_allocated   in the ledger         once
+    its Pod is created                                   unconfirmed           once
+    an older report arrives          compare             unconfirmed still     once, where a total would lose it
+    a report lists it                compare             confirmed             once, even before the create's response
+    its Pod ends                     add_tombstone       a tombstone           no longer, even if it was never listed
+    an older report still lists it   compare             a tombstone still     no longer
+    two reports omit it              compare             forgotten
 
 One that a report lists without an allocation or a tombstone is "reported only", and counts too. So does a zombie, which
 three reports have listed although its Pod is gone.
@@ -45,7 +45,7 @@ class Unconfirmed(NamedTuple):
 
 
 def unconfirmed_among(allocations: Iterable[Allocation], report: Report | None) -> Unconfirmed:
-    """Add up the Pods of Sandboxes and pools that a node's last report does not list yet."""
+    """Add up the Pods of Sandboxes and pools that a node's last report does not list yet, for display."""
     listed = {} if report is None else report.sandboxes
     pods = 0
     cpu = 0
@@ -99,7 +99,7 @@ class Reconciliation:
         self.tombstones.pop(attempt_id, None)
 
     def reservation_released(self, attempt_id: str) -> None:
-        """Count an attempt by the report again, if that lists it."""
+        """Count an attempt by the report again, if that lists it. A former leader may have created its Pod."""
         size = self._listed.get(attempt_id)
         if size is not None and attempt_id not in self.reported_only:
             self.reported_only[attempt_id] = size

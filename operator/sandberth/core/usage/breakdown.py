@@ -44,7 +44,7 @@ def break_down(
         background -= within_reservation
         total -= within_reservation
 
-    # The background includes new Sandboxes that have no sample yet. As far as that leaves doubt, nothing has changed.
+    # The background includes new Sandboxes that have no sample yet. So keep the last value, within what is possible.
     never_measured = [each for each in without_sample if resource not in each.measured and not each.warm]
     may_be_theirs = sum(resource.limit(each.profile) for each in never_measured if each.is_listed(report))
     of_warm_pods = sum(samples.get(each.key, 0) for each in ours if each.warm)

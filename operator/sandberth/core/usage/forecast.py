@@ -9,7 +9,7 @@ class Forecast(NamedTuple):
     background: int  # Everything but the Pods that we placed.
     measured: int  # What those Pods last used, without the ones that have ended since.
     growth_of_new_pods: int  # What it takes to bring them up to the usage of similar ones.
-    margin: int  # What is added because too little is known: a Pod then counts with its whole size.
+    margin: int  # The less is known of a Pod, the closer to its whole CPU it counts. Memory needs no margin.
     growth_of_warm_pods: int = 0  # Only while they are new themselves, and with their margin.
     assumed_background: int = 0  # It brings a node without a measurement up to the others' mean background.
 
