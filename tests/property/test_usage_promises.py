@@ -404,5 +404,5 @@ def test_higher_expected_usage_never_makes_a_node_eligible(seed, source):
             for node in history.leader.nodes.values():
                 if rejection(node, heavier, frozenset(), PARAMETERS, history.now_s) is None:
                     assert rejection(node, lighter, frozenset(), PARAMETERS, history.now_s) is None
-                if can_ever_fit(node, heavier, frozenset(), PARAMETERS):
-                    assert can_ever_fit(node, lighter, frozenset(), PARAMETERS)
+                if can_ever_fit(node, heavier, frozenset(), PARAMETERS, history.now_s):
+                    assert can_ever_fit(node, lighter, frozenset(), PARAMETERS, history.now_s)

@@ -1,16 +1,20 @@
 """Runs the real controllers of Sandboxes and pools, with their queues and timers, on a modelled cluster.
 
-It has an API server with watches and quotas, kubelets that start every Pod, and reporters. Run it in virtual time.
+It has an API server with watches and quotas, kubelets, and reporters. Run it in virtual time.
 """
 
 import asyncio
 import pickle
-from contextlib import asynccontextmanager
+from collections import Counter
+from contextlib import asynccontextmanager, contextmanager
 from itertools import count
 from random import Random
+from unittest import mock
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
+from sandberth.control.pools import controller as pool_controller
+from sandberth.control.pools import preemption, refill
 from sandberth.control.pools.controller import PoolController
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.sandboxes.controller import SandboxController
@@ -36,6 +40,7 @@ INSTALLED_FLAGS = {
     "best_of_k_image_locality": True,
 }
 _WATCH_DELAY_SECONDS = 0.01
+_HEALTH_REVIEW_SECONDS = 5
 _RESOURCES = ("nodes", "nodecapacities", "sandboxpools", "sandboxes", "pods")  # In the order of the first lists.
 
 
@@ -64,6 +69,9 @@ class WatchedApi(FakeApi):
         self.replicas = []
         self.quotas = {}
         self.pods = {}  # Decoded, by path.
+        self.pod_watchers = []  # Each is called at once with every stored Pod.
+        self.failing_starts = Counter()  # How many more Pods each node fails to start.
+        self.start_seconds = 1
         self._rng = rng
         self._events = []
 
@@ -76,6 +84,8 @@ class WatchedApi(FakeApi):
         self.objects[path] = body
         if "/pods/" in path:
             self.pods[path] = convert_pod(body)
+            for watcher in self.pod_watchers:
+                watcher(self.pods[path])
         self._send(path, body, deleted=False)
         return _copy(body)
 
@@ -125,7 +135,7 @@ class WatchedApi(FakeApi):
         path = pod_path(pod["metadata"]["namespace"], pod["metadata"]["name"])
         if path in self.objects:
             raise ApiError(409, "AlreadyExists", "it exists")
-        asyncio.get_running_loop().call_later(1, self._start, path)
+        asyncio.get_running_loop().call_later(self.start_seconds, self._start, path)
         return self.store(path, pod), ()
 
     async def bind_pod(self, binding):
@@ -134,14 +144,19 @@ class WatchedApi(FakeApi):
 
     def _start(self, path):
         pod = self.objects.get(path)
-        if pod is not None and "nodeName" in pod["spec"]:
-            container = {
-                "name": pod["spec"]["containers"][0]["name"],
-                "state": {"running": {"startedAt": _timestamp()}},
-            }
+        if pod is None or "nodeName" not in pod["spec"]:
+            return
+        node_name = pod["spec"]["nodeName"]
+        container = {"name": pod["spec"]["containers"][0]["name"]}
+        if self.failing_starts[node_name]:
+            self.failing_starts[node_name] -= 1
+            container["state"] = {"waiting": {"reason": "CreateContainerError", "message": "the runtime is broken"}}
+            pod["status"] = {"phase": "Pending", "containerStatuses": [container]}
+        else:
+            container["state"] = {"running": {"startedAt": _timestamp()}}
             ready = {"type": "Ready", "status": "True"}
             pod["status"] = {"phase": "Running", "conditions": [ready], "containerStatuses": [container]}
-            self.store(path, pod)
+        self.store(path, pod)
 
     async def _current(self, path, version):
         await self._delay()
@@ -172,6 +187,9 @@ class WatchedApi(FakeApi):
         if is_deleted:
             self.remove(pod_path(namespace, name))
         return is_deleted
+
+    async def ensure_configmap(self, _body):
+        await self._delay()
 
     async def delete_warm_pod(self, pod, **_):
         return await self.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version)
@@ -217,6 +235,9 @@ class Replica:
                 controller.resync()
                 group.create_task(controller.run())
             group.create_task(QuotaPoller(self.state.api, [self.sandboxes.waits, self.pools]).run())
+            while True:
+                self.handlers.review_health()
+                await asyncio.sleep(_HEALTH_REVIEW_SECONDS)
 
     def metric(self, name):
         return self.state.metrics.registry.get_sample_value(name)
@@ -230,6 +251,7 @@ class VirtualCluster:
         self.shares = {}
         self.background = {}
         self.reporters = {}
+        self.reports_only_totals = False  # As those of the source `api` do.
         self._tasks = tasks
         self._settings = settings
         self._flags = flags
@@ -246,6 +268,15 @@ class VirtualCluster:
         self.leader = replica
         self._leading = self._tasks.create_task(replica.lead())
 
+    async def restart(self):
+        await self.hand_over_to(self.new_replica())
+
+    def set_flags(self, **values):
+        self._flags = Flags(**self._flags.model_dump() | values)
+        for replica in self.api.replicas:
+            replica.state.flags = self._flags
+            replica.handlers.notify_flags_change()
+
     def stop(self):
         for task in (self._leading, *self.reporters.values()):
             task.cancel()
@@ -253,7 +284,8 @@ class VirtualCluster:
     def add_node(self, name, cpu="8", memory="16Gi"):
         allocatable = {"cpu": cpu, "memory": memory, "pods": "110"}
         status = {"allocatable": allocatable, "conditions": [{"type": "Ready", "status": "True"}]}
-        body = {"metadata": {"name": name, "labels": {"name": name}}, "spec": {}, "status": status}
+        labels = {"name": name, "kubernetes.io/arch": "amd64"}
+        body = {"metadata": {"name": name, "labels": labels}, "spec": {}, "status": status}
         node = self.api.store(path_of("", "v1", "nodes", name=name), body)
         self.reporters[name] = self._tasks.create_task(self._report(name, node["metadata"]["uid"]))
 
@@ -271,14 +303,20 @@ class VirtualCluster:
         metadata = {"name": name, "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid}]}
         for sequence in count(1):
             pods = self.pods_on(name)
-            figures = {pod.attempt_id: self._usage_of(pod) for pod in pods if pod.phase == "Running"}
-            used = sum(figures.values(), self.background.get(name, ZERO))
+            running = [pod for pod in pods if pod.phase == "Running"]
+            samples = {pod.attempt_id: self._usage_of(pod) for pod in running}
+            used = sum(samples.values(), self.background.get(name, ZERO))
             report = report_body(take_snapshot(pods), uid, ZERO, used, interval_seconds=REPORT_SECONDS)
             report |= {"epoch": 1, "sequence": sequence}
-            report["sandboxCpu"] = {key: each.cpu_millicores for key, each in figures.items()}
-            report["sandboxMemory"] = {key: each.memory_bytes for key, each in figures.items()}
+            if not self.reports_only_totals:
+                with_cpu = [pod.attempt_id for pod in running if self._has_cpu_sample(pod)]
+                report["sandboxCpu"] = {key: samples[key].cpu_millicores for key in with_cpu}
+                report["sandboxMemory"] = {key: each.memory_bytes for key, each in samples.items()}
             self.api.store(capacity_path(name), {"metadata": metadata, "spec": {}, "status": {"report": report}})
             await asyncio.sleep(REPORT_SECONDS)
+
+    def _has_cpu_sample(self, _pod):
+        return True
 
     def _usage_of(self, pod):
         cpu_share, memory_share = self.shares.get(pod.namespace, (0.01, 0.01))
@@ -292,13 +330,28 @@ class VirtualCluster:
     def delete(self, namespace, name):
         self.api.remove(sandbox_path(namespace, name))
 
-    def add_pool(self, namespace, spec, ready):
+    def add_pool(self, namespace, spec, ready, start="AtOnce"):
         metadata = {"name": "pool", "namespace": namespace}
-        body = {"metadata": metadata, "spec": {"ready": ready, "template": {"spec": spec}}}
+        body = {"metadata": metadata, "spec": {"ready": ready, "start": start, "template": {"spec": spec}}}
         self.api.store(pool_path(namespace, "pool"), body)
+
+    def message_of(self, namespace, name):
+        conditions = self.api.objects[sandbox_path(namespace, name)]["status"]["conditions"]
+        return next(each["message"] for each in conditions if each["type"] == "Placed")
 
     def running(self):
         return {seen.name for seen in self.leader.state.stores.sandboxes if seen.phase == "Running"}
+
+
+@contextmanager
+def slower_polls():
+    """At their real rates, the pools' polls would take most of a test's time. One also reads the real CPU clock."""
+    with (
+        mock.patch.multiple(preemption, _INTERVAL_SECONDS=2.0, _PAUSE_FACTOR=0),
+        mock.patch.multiple(refill, _NO_NODE_RETRY_SECONDS=5.0),
+        mock.patch.multiple(pool_controller, _RECHECK_SECONDS=10.0),
+    ):
+        yield
 
 
 @asynccontextmanager

@@ -23,12 +23,16 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
         return self._jumping.now_s
 
 
+def run_in_virtual_time(coroutine):
+    with asyncio.Runner(loop_factory=_VirtualLoop) as runner:
+        return runner.run(coroutine)
+
+
 def in_virtual_time(test):
     """Turn an async test into a plain one that runs on such a loop."""
 
     @wraps(test)
     def run(*arguments, **fixtures):
-        with asyncio.Runner(loop_factory=_VirtualLoop) as runner:
-            runner.run(test(*arguments, **fixtures))
+        run_in_virtual_time(test(*arguments, **fixtures))
 
     return run

@@ -147,6 +147,7 @@ class Operator:
                 group.create_task(self.resync.run(), name="resync")
                 group.create_task(self.resync.poll_for_pools(), name="pools")
                 group.create_task(self._run_kopf(), name="kopf")
+                group.create_task(self._review_health(), name="health")
                 if self.election is not None:
                     group.create_task(self.election.run(), name="election")
                     await self._stand_by(group)
@@ -222,7 +223,6 @@ class Operator:
         quotas = QuotaPoller(self.state.api, [self.sandboxes.waits, self.pools])
         group.create_task(quotas.run(), name="quotas")
         group.create_task(self._send_events(), name="events")
-        group.create_task(self._review_health(), name="health")
         group.create_task(self._detect_clock_jumps(clock_offset_s), name="clock")
 
     async def _run_kopf(self) -> None:
@@ -280,7 +280,10 @@ class Operator:
 
     async def _review_health(self) -> None:
         while True:
-            self._handlers.review_health()
+            if self._is_active:
+                self._handlers.review_health()
+            else:
+                self.state.ledger.expire_reports(self.state.now_s())
             await asyncio.sleep(_HEALTH_REVIEW_INTERVAL_SECONDS)
 
     async def _send_events(self) -> None:

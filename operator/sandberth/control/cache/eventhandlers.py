@@ -97,12 +97,13 @@ class EventHandlers:
             subscriber.handle_flags_change()
 
     def review_health(self) -> None:
-        """Notify the subscribers of the nodes whose health has changed. The leader calls this regularly.
+        """Expire old reports, and announce the nodes whose health has changed. The leader calls this regularly.
 
         From the first call on, this process judges health itself. Until then it follows the NodeCapacities.
         """
         self._judges_health = True
         fleet = self._state.fleet
+        fleet.ledger.expire_reports(self._state.now_s())
         changed_uids = fleet.starts.review(self._state.now_s())
         for uid in changed_uids & fleet.nodes.keys():
             change = NodeChange(fleet.nodes[uid], is_new=False, readiness_changed=False)

@@ -8,7 +8,12 @@ from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.notes import PoolNotes
 from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.attempt import Attempts, OpenRequest
-from sandberth.control.scheduling.autoscalers import ask_for_node, needs_full_node_term, with_full_node_term
+from sandberth.control.scheduling.autoscalers import (
+    active_ceilings,
+    ask_for_node,
+    needs_full_node_term,
+    with_full_node_term,
+)
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, OS_LABEL, Constraints
 from sandberth.core.nodes.facts import Allocatable, NodeFacts
 from sandberth.kube.podbuilding import launcher
@@ -63,7 +68,7 @@ def _number_to_create(state: State, template: Template, notes: PoolNotes, invent
 def _build_unbound_pod(state: State, template: Template, notes: PoolNotes, slot: int) -> dict[str, Any]:
     node = _future_node(state, template)
     pod = template.build(state, notes, slot, node, state.flags.best_of_k_max_overcommit)
-    pod = as_unbound(pod, template.digest)
+    pod = as_unbound(pod, template.digest, active_ceilings(state.flags.parameters))
     own_selector = pod["spec"].get("nodeSelector") or {}
     pod["spec"]["nodeSelector"] = {**node.labels, **own_selector}
     if notes.avoids_full_nodes:

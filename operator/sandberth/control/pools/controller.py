@@ -177,7 +177,8 @@ class PoolController:
             self._enqueue_all()
 
     def handle_flags_change(self) -> None:
-        """Ignore a change of flags, because a pool that waits for capacity retries every second anyway."""
+        """Replace the Pods that the new flags would make different."""
+        self._enqueue_all()
 
     # --- reconciling ---
 
@@ -364,12 +365,15 @@ def _take_to_make_room(notes: PoolNotes, inventory: Inventory) -> list[PodFacts]
         return []
     if inventory.starting or inventory.terminating or inventory.useless:
         return []  # First wait until these Pods are ready or gone.
-    candidates = [pod for pod in inventory.outdated if pod.uid in inventory.outdated_on_usable_nodes]
+    candidates = [pod for pod in inventory.outdated if pod.uid in inventory.in_the_way]
     if reason == PlacedReason.QUOTA_EXCEEDED:
         candidates += inventory.unclaimable
-    taken = candidates[: inventory.surge]
     max_deleted = max(2 * inventory.surge, inventory.wanted // 2)
-    if not taken or notes.deleted_for_room >= max_deleted:
+    if notes.deleted_for_room >= max_deleted:
+        # With a lower overcommit ratio, it can take most of the old Pods to make room for one.
+        candidates = [pod for pod in candidates if pod.uid in inventory.with_outdated_flags]
+    taken = candidates[: inventory.surge]
+    if not taken:
         return []
     uids = {pod.uid for pod in taken}
     inventory.outdated = [pod for pod in inventory.outdated if pod.uid not in uids]

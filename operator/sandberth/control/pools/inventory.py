@@ -5,9 +5,11 @@ from dataclasses import dataclass, field
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import is_ready
 from sandberth.control.pools.notes import PoolNotes
-from sandberth.core.placement.ceilings import ceiling_for_claim
-from sandberth.core.placement.eligibility import admits
+from sandberth.control.scheduling.podflags import has_outdated_flags
+from sandberth.core.placement.ceilings import AT_A_CEILING, ceiling_for_claim
+from sandberth.core.placement.eligibility import admits, rejection
 from sandberth.core.placement.fit import Requirements
+from sandberth.core.usage.profiles import RESOURCES
 from sandberth.kube.podbuilding.warmpod import slot_of
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
@@ -26,7 +28,7 @@ class Inventory:
     ready: list[PodFacts] = field(default_factory=list)
     starting: list[PodFacts] = field(default_factory=list)
     unbound: list[PodFacts] = field(default_factory=list)  # They still count as missing.
-    # Ready warm Pods that are too old, or were built from an earlier template of the pool.
+    # Ready warm Pods that are too old, or were built from an earlier template of the pool or with other flags.
     outdated: list[PodFacts] = field(default_factory=list)
     # Ready warm Pods whose node has long been at a ceiling. They count as missing, and stay until replaced.
     unclaimable: list[PodFacts] = field(default_factory=list)
@@ -35,8 +37,9 @@ class Inventory:
     # Warm Pods to delete without counting them as failed, for example because their node is no longer usable.
     useless: list[PodFacts] = field(default_factory=list)
     terminating: int = 0
-    # The UIDs of outdated warm Pods on nodes that the current template can use. Deleting them may make room there.
-    outdated_on_usable_nodes: set[str] = field(default_factory=set)
+    with_outdated_flags: set[str] = field(default_factory=set)  # By UID.
+    # The UIDs of the outdated warm Pods whose deletion may make room for a new one.
+    in_the_way: set[str] = field(default_factory=set)
 
     @property
     def surge(self) -> int:
@@ -101,10 +104,19 @@ def take_inventory(
     _take_stuck(inventory, notes)
     if requirements is not None:
         _take_unclaimable(state, inventory, notes, requirements)
-    inventory.outdated_on_usable_nodes = {
-        pod.uid for pod in inventory.outdated if _has_usable_node(state, pod, requirements)
-    }
+    inventory.in_the_way = {pod.uid for pod in inventory.outdated if _is_in_the_way(state, pod, requirements)}
     return inventory
+
+
+def _is_in_the_way(state: State, pod: PodFacts, requirements: Requirements | None) -> bool:
+    node = state.fleet.by_name(pod.node_name)
+    if node is None or requirements is None or not _has_usable_node(state, pod, requirements):
+        return False
+    # New warm Pods hold a node at its ceiling for only a minute, and meanwhile the old ones can still be claimed.
+    now_s = state.now_s()
+    if not any(node.usage.forecast(resource, now_s).growth_of_warm_pods for resource in RESOURCES):
+        return True
+    return rejection(node, requirements, frozenset(), state.flags.parameters, now_s) not in AT_A_CEILING
 
 
 def _update_timestamps(state: State, notes: PoolNotes, pods: list[PodFacts], now_s: float) -> None:
@@ -142,6 +154,9 @@ def _group_by_state(
         is_current = pod.warm is not None and pod.warm.digest == digest
         # A user restarts a pool by changing an annotation, as `kubectl rollout restart` does.
         needs_restart = pod.warm is None or pod.warm.restarted_at != pool.restarted_at
+        if is_current and requirements is not None and has_outdated_flags(state, pod, requirements):
+            inventory.with_outdated_flags.add(pod.uid)
+            needs_restart = True
         is_discarded = pod.uid in state.warm.discarded
         waits_for_node = pod.unbound is not None and bool(pod.attempt_id)
         # The Pod of an earlier template need not meet the requirements of the current one.

@@ -121,7 +121,7 @@ class Refill:
             # A Pod with this name exists. That is no error, because the pool's next create uses a new name.
             return None
         except (Rejected, Unanswered) as failure:
-            self._binder.cancel_if_throttled(create)  # The pool decides again after its backoff.
+            self._binder.cancel_unless_in_doubt(create)  # The pool decides again after its backoff.
             return failure.error
         if pod is None or pod.unbound is not None:
             return None
@@ -250,7 +250,8 @@ class Refill:
     def _no_node_problem(self, template: Template, choice: NodeChoice) -> PoolProblem:
         if self._preemption.kept or Rejection.KEPT in choice.rejected:
             return _GIVING_WAY
-        message = no_node_message(choice, self._state.fleet, template.requirements, self._state.flags.parameters)
+        state = self._state
+        message = no_node_message(choice, state.fleet, template.requirements, state.flags.parameters, state.now_s())
         if template.pool.spec.on_claim and Rejection.EXCLUDED in choice.rejected:
             message += f"; start: OnClaim needs a node with {' or '.join(launcher.ARCHITECTURES)}"
         return PoolProblem(PlacedReason.NO_ELIGIBLE_NODE, message)

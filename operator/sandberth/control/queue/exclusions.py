@@ -14,6 +14,7 @@ _MAX_EXCLUSION_SECONDS = 300.0
 # The first exclusion after a kubelet's rejection lasts this long if the node is unchanged.
 _FIRST_EXPIRY_SECONDS = 15.0
 _FAILED_START_EXCLUSION_SECONDS = 60.0
+_MAX_FAILED_START_EXCLUSION_SECONDS = 1800.0
 _NODES_BEFORE_BACKOFF = 10
 
 
@@ -55,6 +56,7 @@ class ExcludedNodes:
     last_message: str = ""
     failed_starts: int = 0  # Counts the Pods that failed before they ran, although their node had room.
     failed_nodes: tuple[str, ...] = ()  # The UIDs of the nodes that tried to start a Pod, and could not.
+    repeated_failures: int = 0  # How many of the failed starts were on a node that had failed before.
     retry_unbindable_at_s: float = 0.0  # When the next round begins, if no further node is left for this one.
     rounds: int = 0  # How often kube-scheduler has refused all nodes with room.
     _by_uid: dict[str, _Exclusion] = field(default_factory=dict)
@@ -96,9 +98,12 @@ class ExcludedNodes:
             self._has_lacked_address = True  # That is common on new nodes, so the first time is free.
         else:
             self.failed_starts += 1
-        if node is not None:
+            if node is not None and node.facts.uid in self.failed_nodes:
+                self.repeated_failures += 1
+        if node is not None and node.facts.uid not in self.failed_nodes:
             self.failed_nodes += (node.facts.uid,)
-        until_s = now_s + _FAILED_START_EXCLUSION_SECONDS
+        seconds = _FAILED_START_EXCLUSION_SECONDS * (1 + self.repeated_failures) ** 2
+        until_s = now_s + min(seconds, _MAX_FAILED_START_EXCLUSION_SECONDS)
         for uid in self.failed_nodes:
             self._by_uid[uid] = _Exclusion(until_s=until_s, expires_s=until_s)
 
@@ -147,6 +152,7 @@ class ExcludedNodes:
         self._missing_architectures = ()
         self._has_lacked_address = False
         self.failed_starts = 0
+        self.repeated_failures = 0
         self._kubelet_rejections = 0
         self._failed_bindings = 0
         self.rounds = 0

@@ -107,6 +107,14 @@ class NodeQueue(Generic[G]):
     def counts_by_namespace(self, group: G) -> dict[str, int]:
         return {namespace: len(tickets) for namespace, tickets in self._groups[group].items()}
 
+    def size_of(self, group: G) -> int:
+        return sum(map(len, self._groups[group].values()))
+
+    def in_order(self) -> list[str]:
+        """Return the UIDs of all waiting Sandboxes."""
+        waiters = sorted(self._members.values(), key=lambda waiter: self.position(waiter.ticket, waiter.group))
+        return [waiter.ticket.uid for waiter in waiters]
+
     def position(self, ticket: Ticket, group: G) -> tuple[Any, ...]:
         """Return the sort key of a Sandbox, whether it waits or has just arrived."""
         precedence = self._precedence(ticket, group)

@@ -54,6 +54,8 @@ class LifetimeEnforcer:
 
     async def record_loss(self, work: Work, last: PodFacts | None) -> Result:
         ending = missing_ending(work.status, last, work.notes.pod.removal_reason or "")
+        if work.notes.placing.is_replaced_for_flags(last):
+            ending = ending._replace(cause=Cause.WITHDRAWN)
         return await self._end_if_pod_is_gone(work, ending)
 
     async def withdraw(self, work: Work, pod: PodFacts, *, pod_exists: bool) -> Result:

@@ -22,6 +22,7 @@ class PlacingNotes:
     root_is_forbidden: bool = False  # True once Pod Security has rejected the Sandbox's Pod for running as root.
     has_rebuilt_pod: bool = False  # True once its Pod was rebuilt immediately after a rejection that may be avoidable.
     has_replaced_ineffective_pod: bool = False  # True once its unbound Pod was replaced for failing to get a node.
+    pod_with_outdated_flags: str | None = None  # The UID of the last unbound Pod that was replaced for that reason.
     waiting_since_s: float | None = None
     dry_run_pod: PodFacts | None = None  # Its Pod as the last dry run returned it, with the changes of admission.
     dry_run_source: str = ""  # What that Pod was built from, as `source_of` describes it.
@@ -29,6 +30,9 @@ class PlacingNotes:
     def requirements_for(self, generation: int) -> Requirements | None:
         """Return the cached node requirements, or None if they were computed for another generation of the Sandbox."""
         return self.requirements if self.checked_generation == generation else None
+
+    def is_replaced_for_flags(self, pod: PodFacts | None) -> bool:
+        return pod is not None and not pod.bound and pod.uid == self.pod_with_outdated_flags
 
     def waited_seconds(self, now_s: float) -> float:
         return 0.0 if self.waiting_since_s is None else now_s - self.waiting_since_s

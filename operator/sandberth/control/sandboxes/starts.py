@@ -1,7 +1,10 @@
 """Finds out whether a Sandbox whose Pod cannot start would be better off on another node.
 
 The node may be broken, so a program that has never run gets another one. But a mistyped image or command fails on every
-node, so the third Pod is the last. If that one still waits, its kubelet keeps trying until the start deadline.
+node, so the third is the last. If its Pod still waits there, the kubelet keeps trying until the start deadline.
+
+While the untried nodes are full, the Sandbox returns ever more rarely to one that has failed it, in case that has
+recovered. This uses up no try.
 """
 
 import re
@@ -74,7 +77,8 @@ class FailedStarts:
 
     async def is_last_try(self, work: Work, pod: PodFacts) -> bool:
         """Return whether the Sandbox has run out of tries or nodes. Call `count` first."""
-        if work.notes.excluded.failed_starts >= MAX_FAILED_STARTS:
+        excluded = work.notes.excluded
+        if excluded.failed_starts - excluded.repeated_failures >= MAX_FAILED_STARTS:
             return True
         return not await self.has_another_node(work, pod, with_room=False)
 
@@ -96,7 +100,7 @@ class FailedStarts:
             avoided_for_now = exclusions.refresh(state.fleet.nodes, work.now_s, work.sandbox.spec)
             ruled_out |= avoided_for_now
             return any(rejection(node, requirements, ruled_out, parameters, work.now_s) is None for node in others)
-        return any(can_ever_fit(node, requirements, ruled_out, parameters) for node in others)
+        return any(can_ever_fit(node, requirements, ruled_out, parameters, work.now_s) for node in others)
 
     def _judge_missing_image(self, work: Work, pod: PodFacts) -> Ending | Result:
         notes = work.notes.pod

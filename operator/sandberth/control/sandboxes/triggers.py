@@ -142,6 +142,9 @@ class Triggers:
             self._waits.for_node.recheck_soon()  # The node may have fallen below a ceiling.
 
     def handle_flags_change(self) -> None:
+        for uid in self._waits.for_node.in_order():
+            if self._state.pod_of(uid) is not None:  # It is unbound, and may be outdated now.
+                self._queue.add(uid)
         self._wake_waiting()
 
     def _enqueue_sandboxes_on(self, node_name: str) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from math import inf
@@ -24,6 +24,7 @@ from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.keeping import KeptRoom, Waiter
 from sandberth.core.placement.keys import DEPENDS_ON_NAMESPACE, NamespaceKey, NamespaceKeys, spec_key
+from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.preemption import Demand
 from sandberth.kube.api.retries import Failure, failure_of, pause_after, retry_after_seconds
 from sandberth.kube.names import PlacedReason, SandboxCondition
@@ -33,6 +34,7 @@ from sandberth.kube.resources.podrequests import PodSpecError
 
 SAFETY_NET_PAUSE_SECONDS = 240.0  # This leaves a minute for the sweep, so that retries are at most five minutes apart.
 _WARM_POD_TICKET = Ticket(created_s=inf, first_version=0, uid="", namespace="")  # It comes after every Sandbox.
+_KeepingRule = Callable[[Waiter, Node, list[Waiter], Parameters, float], bool]
 
 
 class Group(NamedTuple):
@@ -160,20 +162,23 @@ class Waits:
                 kept_for_earlier |= {kept[ticket.uid]}
         return demands
 
-    def kept_for_others(self, uid: str) -> frozenset[str]:
-        """Return the UIDs of the nodes that are kept for other waiting Sandboxes."""
-        return frozenset(node for other, node in self._kept.nodes().items() if other != uid and other in self.for_node)
-
     def keep_from_pool(self, requirements: Requirements, node: Node) -> bool:
         """Return whether a new warm Pod must leave this node to a waiting Sandbox. If so, keep it for that one."""
         return self.keep_for_another(_WARM_POD_TICKET, requirements, node)
 
     def keep_for_another(self, ticket: Ticket, requirements: Requirements, node: Node) -> bool:
         """Return whether a Sandbox must leave this node to one that waits ahead of it. If so, keep it for that one."""
+        return self._keep(self._kept.keep_from, ticket, requirements, node)
+
+    def keep_from_claim(self, ticket: Ticket, requirements: Requirements, node: Node) -> bool:
+        """Like `keep_for_another`, for a Sandbox that would take a warm Pod."""
+        return self._keep(self._kept.keep_from_claim, ticket, requirements, node)
+
+    def _keep(self, rule: _KeepingRule, ticket: Ticket, requirements: Requirements, node: Node) -> bool:
         position = self.for_node.position(ticket, Group(requirements, frozenset()))
         asker = Waiter(ticket.uid, requirements, frozenset(), position, self.for_node.since_s(ticket.uid))
         waiters = self._review_kept_room(node.facts.labels.items(), up_to=position)
-        is_kept = self._kept.keep_from(asker, node, waiters, self._state.flags.parameters, self._state.now_s())
+        is_kept = rule(asker, node, waiters, self._state.flags.parameters, self._state.now_s())
         if is_kept:
             self.for_node.recheck_later()
         return is_kept
@@ -191,7 +196,8 @@ class Waits:
         uid = head.ticket.uid
         position = self.for_node.position(head.ticket, head.group)
         since_s = self.for_node.since_s(uid)
-        return Waiter(uid, _requirements_of(head), head.group.excluded, position, since_s, may_keep=head.is_first)
+        equals = self.for_node.size_of(head.group)
+        return Waiter(uid, _requirements_of(head), head.group.excluded, position, since_s, head.is_first, equals)
 
     def quota_rejections(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
         """Yield the UID and error message of each waiting Sandbox that a quota has rejected since `since_s`."""
@@ -226,7 +232,7 @@ class Waits:
         is_held_back = Rejection.KEPT in rejections
         others_may_fit = not DEPENDS_ON_NAMESPACE.isdisjoint(rejections)
         self.for_node.add(work.ticket, group, is_held_back=is_held_back, others_may_fit=others_may_fit)
-        # Kept room must time out even if nobody is chosen for it, because it also stops claims and preemption.
+        # Kept room must time out even if nobody is chosen for it, because it also stops preemption.
         has_kept_room = self._kept.has_room(work.uid)
         if has_kept_room:
             self._review_kept_room()
@@ -238,6 +244,11 @@ class Waits:
         if has_scheduled_retry:
             return exclusions.retry_unbindable_at_s - work.now_s
         return inf
+
+    def keep_place(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> None:
+        """Let a Sandbox whose unbound Pod is being replaced wait for the room that the next one needs."""
+        if work.uid in self.for_node:
+            self.for_node.add(work.ticket, group_of(requirements, excluded))
 
     def back_off(self, work: Work, reason: PlacedReason, message: str) -> float:
         """Pause a Sandbox whose Pod was rejected as invalid, or by a quota or policy. Return for how many seconds."""

@@ -82,7 +82,7 @@ class Binder:
             self._start_timing(attempts, request, pod)
         return self._record_pod(attempts, request, pod)
 
-    def cancel_if_throttled(self, attempts: Attempts) -> bool:
+    def cancel_unless_in_doubt(self, attempts: Attempts) -> bool:
         """Close the open request and release its reservation, unless it may have succeeded. Return True if closed."""
         request = attempts.open_request
         if request is None or request.sends_in_doubt > 0:

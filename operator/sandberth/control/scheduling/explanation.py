@@ -4,16 +4,17 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.ceilings import CEILINGS, Ceiling, needs_larger_node
+from sandberth.core.placement.ceilings import CEILINGS, Ceiling
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.largernodes import memory_left, needs_larger_node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.score import ScoredNode
 from sandberth.core.quantity import bytes_text, cores_text, format_cpu
 from sandberth.core.usage.history import MIN_SANDBOXES
-from sandberth.core.usage.profiles import CPU, Profile, Resource
+from sandberth.core.usage.profiles import CPU, MEMORY, Profile, Resource
 from sandberth.core.wording import counted
 from sandberth.kube.resources.sandbox import MAX_RECORDED_CANDIDATES, Candidate, Decision, DecisionFlags
 
@@ -119,7 +120,9 @@ def _main_reason(chosen: ScoredNode, choice: NodeChoice, parameters: Parameters)
     return f"{name} has the {how} of {choice.compared} compared: score {chosen.score:.4f}, {parameters.mode} mode"
 
 
-def no_node_message(choice: NodeChoice, fleet: Fleet, requirements: Requirements, parameters: Parameters) -> str:
+def no_node_message(
+    choice: NodeChoice, fleet: Fleet, requirements: Requirements, parameters: Parameters, now_s: float
+) -> str:
     """Return why no node can take a Sandbox, with the number of nodes rejected for each reason."""
     node_count = len(fleet.nodes)
     if node_count == 0:
@@ -133,7 +136,7 @@ def no_node_message(choice: NodeChoice, fleet: Fleet, requirements: Requirements
         message += "; free room is kept for a Sandbox that is ahead of this one"
     for ceiling in CEILINGS:
         if ceiling.rejection in choice.rejected:
-            estimate = _estimate_message(ceiling.resource, fleet, requirements, parameters)
+            estimate = _estimate_message(ceiling.resource, fleet, requirements, parameters, now_s)
             message += _ceiling_prefix(ceiling) + estimate
     missing = []
     for why, _ in counts:
@@ -157,7 +160,9 @@ def _ceiling_prefix(ceiling: Ceiling) -> str:
     return f"; with it, the expected {ceiling.resource.name} usage would exceed {ceiling.flag}: "
 
 
-def _estimate_message(resource: Resource, fleet: Fleet, requirements: Requirements, parameters: Parameters) -> str:
+def _estimate_message(
+    resource: Resource, fleet: Fleet, requirements: Requirements, parameters: Parameters, now_s: float
+) -> str:
     """Say what a Sandbox is expected to use, and where that figure comes from."""
     profile = requirements.profile
     learned = fleet.usage.learned[resource]
@@ -167,10 +172,23 @@ def _estimate_message(resource: Resource, fleet: Fleet, requirements: Requiremen
     source = _source_of(expected, learned.known_sandboxes(profile), resource, profile)
     message = f"it is expected to use about {amount} ({source})"
 
-    smaller = (node for node in fleet.largest_first(resource) if resource.amount(node.facts.allocatable) < expected)
-    if any(admits(node, requirements) and needs_larger_node(node, requirements, parameters) for node in smaller):
-        message += f", {EXCEEDS_SOME_NODES}"
+    if resource is MEMORY and _is_some_node_too_small(fleet, requirements, parameters, now_s):
+        message += f", {EXCEEDS_SOME_NODES} for Sandboxes: {_way_out(expected, profile)}"
     return message
+
+
+def _is_some_node_too_small(fleet: Fleet, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
+    expected = fleet.usage.estimate(MEMORY, requirements.profile).expected
+    small = (node for node in fleet.largest_first() if memory_left(node, now_s) < expected)
+    suitable = (node for node in small if admits(node, requirements))
+    smallest = min(suitable, key=lambda node: memory_left(node, now_s), default=None)
+    return smallest is not None and needs_larger_node(smallest, requirements, parameters, now_s)
+
+
+def _way_out(expected: int, profile: Profile) -> str:
+    if expected > profile.memory_bytes:
+        return "add a larger node, or lower its memoryLimit if it needs less"
+    return "add a larger node, or reduce the other load"
 
 
 def _rounded(expected: int, resource: Resource, profile: Profile) -> int:

@@ -93,6 +93,12 @@ class Reconciliation:
         self.reported_only_size = sum(reported_only.values(), ZERO)
         self._expire_tombstones()
 
+    def expire_report(self) -> None:
+        """Stop counting what the last report lists, as no further one may come to withdraw it."""
+        self._listed = {}
+        self.reported_only = {}
+        self.reported_only_size = ZERO
+
     def attempt_allocated(self, attempt_id: str) -> None:
         """Leave it to the ledger to count an attempt, which now has a Pod or a reservation."""
         self._drop_reported_only(attempt_id)

@@ -72,6 +72,8 @@ def reserve(request: Request, attempt_id: str, node: Node) -> Presence:
     ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests, requirements.namespace)
     if requirements.warm:
         request.fleet.mark_warm(attempt_id, waits_for_claim=requirements.waits_for_claim)
+    else:
+        request.fleet.usage.count_placement(requirements.profile)
     return expect_pod(request, node)
 
 

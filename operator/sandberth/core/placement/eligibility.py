@@ -2,12 +2,12 @@
 
 from collections.abc import Collection
 from dataclasses import replace
-from math import inf
 
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.ceilings import AT_A_CEILING, ceiling_for_claim, ceiling_for_new_pod, needs_larger_node
+from sandberth.core.placement.ceilings import AT_A_CEILING, ceiling_for_claim, ceiling_for_new_pod
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.largernodes import needs_larger_node
 from sandberth.core.placement.overcommitment import new_pod_overcommits_memory
 from sandberth.core.placement.parameters import Parameters
 
@@ -44,15 +44,9 @@ def _lack_of_room(node: Node, requirements: Requirements, parameters: Parameters
     # A node that only warm Pods fill is not really full, because the Sandbox could take the place of one. If a
     # ceiling forbids even that, it is the real reason.
     ceiling = ceiling_for_claim(node, requirements, parameters, now_s)
-    if ceiling is not None and _fits_without_warm_pods(node, requirements, parameters):
+    if ceiling is not None and _why_full(node.without_warm_pods(), requirements, parameters) is None:
         return ceiling.rejection
     return why_full
-
-
-def _fits_without_warm_pods(node: Node, requirements: Requirements, parameters: Parameters) -> bool:
-    """Return whether a full node would have room if its warm Pods were gone."""
-    staying = (each for each in node.account.allocations.values() if not each.warm)
-    return _why_full(node.with_only(staying), requirements, parameters) is None
 
 
 def _why_full(node: Node, requirements: Requirements, parameters: Parameters) -> Rejection | None:
@@ -69,7 +63,9 @@ def _too_many_starting(node: Node, parameters: Parameters) -> Rejection | None:
     return Rejection.STARTING if node.account.starting >= cap else None
 
 
-def own_rules_may_apply(nodes: Collection[Node], requirements: Requirements, parameters: Parameters) -> bool:
+def own_rules_may_apply(
+    nodes: Collection[Node], requirements: Requirements, parameters: Parameters, now_s: float
+) -> bool:
     """Return whether a node could reject a Sandbox for a reason in `FULL_BY_OWN_RULES`."""
     if any(node.settings.max_sandboxes is not None for node in nodes):
         return True
@@ -79,7 +75,7 @@ def own_rules_may_apply(nodes: Collection[Node], requirements: Requirements, par
         return False
     if requirements.requests.memory_burst_bytes > 0:
         return True
-    return any(new_pod_overcommits_memory(node, requirements) for node in nodes)
+    return any(new_pod_overcommits_memory(node, requirements, now_s) for node in nodes)
 
 
 def admits(node: Node, requirements: Requirements) -> bool:
@@ -87,13 +83,15 @@ def admits(node: Node, requirements: Requirements) -> bool:
     return node.unschedulable_reason is None and requirements.constraints.rejection(node.facts) is None
 
 
-def can_ever_fit(node: Node, requirements: Requirements, excluded: frozenset[str], parameters: Parameters) -> bool:
+def can_ever_fit(
+    node: Node, requirements: Requirements, excluded: frozenset[str], parameters: Parameters, now_s: float
+) -> bool:
     """Return whether a Sandbox would fit a node if all Sandboxes and warm Pods there ended. Other Pods may stay."""
-    if not admits(node, requirements) or needs_larger_node(node, requirements, parameters):
+    if not admits(node, requirements) or needs_larger_node(node, requirements, parameters, now_s):
         return False
     # A ceiling judges today's usage, which would fall once those Pods had ended.
     without_ceiling = replace(parameters, memory_ceiling_percent=0, cpu_ceiling_percent=0)
-    return rejection(node.emptied(), requirements, excluded, without_ceiling, now_s=inf) is None
+    return rejection(node.emptied(), requirements, excluded, without_ceiling, now_s) is None
 
 
 def admits_claim(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:

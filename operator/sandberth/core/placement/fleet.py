@@ -21,7 +21,6 @@ from sandberth.core.placement.sampling import NodeSet
 from sandberth.core.resources import Requests
 from sandberth.core.usage.cluster import ClusterUsage
 from sandberth.core.usage.node import NodeUsage
-from sandberth.core.usage.profiles import Resource
 
 _NO_SETTINGS = NodeSettings()
 
@@ -51,7 +50,9 @@ class Node:
 
     def with_only(self, allocations: Iterable[Allocation]) -> "Node":
         """Return a copy of this node that holds only the given allocations, to find out what would fit then."""
-        account = Account(self.facts.uid, self.facts.name, self.facts.allocatable, last_report=self.account.last_report)
+        account = Account(self.facts.uid, self.facts.name, self.facts.allocatable)
+        account.last_report = self.account.last_report
+        account.reconciliation = self.account.reconciliation
         copy = replace(self, account=account, usage=self.usage.copy_without_pods(account))
         for allocation in allocations:
             copy.assume(allocation)
@@ -67,6 +68,12 @@ class Node:
         """Undo `assume`."""
         self.account.remove(allocation)
         self.usage.remove(allocation.key)
+
+    def without_warm_pods(self) -> "Node":
+        """Return the node as it is once they have given way. It is no copy if it has none."""
+        if not self.account.warm:
+            return self
+        return self.with_only(each for each in self.account.allocations.values() if not each.warm)
 
     def emptied(self) -> "Node":
         """Return a copy without its Sandboxes and warm Pods."""
@@ -88,7 +95,7 @@ class Fleet:
         self.unschedulable: Counter[Rejection] = Counter()
         self.fill_orders: dict[Hashable, FillOrder[Node]] = {}  # A cache, least recently used first.
         self._by_name: dict[str, Node] = {}
-        self._largest_first: dict[Resource, list[Node]] = {}  # A cache.
+        self._largest_first: list[Node] = []  # A cache.
 
     def by_name(self, name: str) -> Node | None:
         return self._by_name.get(name)
@@ -99,13 +106,12 @@ class Fleet:
             if (node := self._by_name.get(name)) is not None:
                 yield node
 
-    def largest_first(self, resource: Resource) -> list[Node]:
-        """Return the schedulable nodes, by how much they have of a resource."""
-        if resource not in self._largest_first:
-            nodes = [node for node in self.nodes.values() if node.unschedulable_reason is None]
-            nodes.sort(key=lambda node: resource.amount(node.facts.allocatable), reverse=True)
-            self._largest_first[resource] = nodes
-        return self._largest_first[resource]
+    def largest_first(self) -> list[Node]:
+        """Return the schedulable nodes, by their allocatable memory."""
+        if not self._largest_first:
+            nodes = (node for node in self.nodes.values() if node.unschedulable_reason is None)
+            self._largest_first = sorted(nodes, key=lambda node: node.facts.allocatable.memory_bytes, reverse=True)
+        return self._largest_first
 
     def unlisted_resources(self, requests: Requests) -> list[str]:
         """Return the extended resources of a request that no node lists. A DRA driver or a new node may have them."""

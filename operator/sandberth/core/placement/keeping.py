@@ -6,13 +6,16 @@ Two rules decide whether a Sandbox may take the node that was chosen for it:
 2. One that is ahead and has waited for 20 s keeps the first node on which it would be overtaken, provided that it fits
    there once other Sandboxes have ended. Later Sandboxes may then use only the room that it does not need.
 
+Both hold for claims too, except that a claim need not wait for those who fit beside it. Warm Pods give way to any
+Sandbox, so both are judged as if there were none.
+
 If nothing ends on a kept node, its room would be wasted. So after a timeout (the "patience") the node is released, and
 is not kept again for the same Sandbox until something ends there. Each release doubles the timeout, so that it
 eventually exceeds the lifetime of even long-running Sandboxes.
 """
 
 from collections.abc import Container, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from sandberth.core.accounting.allocation import Allocation
@@ -41,6 +44,7 @@ class Waiter(NamedTuple):
     since_s: float
     # Of equal Sandboxes only the first may keep a node. Otherwise each would leave it unused for a patience of its own.
     may_keep: bool = True
+    equals: int = 1  # How many waiting Sandboxes it stands for.
 
 
 @dataclass(slots=True)
@@ -97,12 +101,12 @@ class KeptRoom:
                 keeping.offered_at_s.clear()
             for node_uid in list(keeping.offered_at_s):
                 node = self._fleet.nodes.get(node_uid)
-                if node is None or not _fits(node, by_uid[uid], parameters, now_s):
+                if node is None or not _fits(node.without_warm_pods(), by_uid[uid], parameters, now_s):
                     del keeping.offered_at_s[node_uid]
         for uid, node_uid in self.nodes().items():
             keeping = self._by_uid[uid]
             node = self._fleet.nodes.get(node_uid)
-            if node is None or not _can_ever_fit(node, by_uid[uid], parameters):
+            if node is None or not _can_ever_fit(node, by_uid[uid], parameters, now_s):
                 keeping.node_uid = None
                 continue
             remaining = keeping.awaited.intersection(node.account.allocations)
@@ -111,7 +115,7 @@ class KeptRoom:
                 keeping.release_at_s = now_s + keeping.patience_seconds
             elif now_s >= keeping.release_at_s:
                 keeping.node_uid = None
-                keeping.stalled[node_uid] = frozenset(node.account.allocations)
+                keeping.stalled[node_uid] = _working(node)
                 keeping.patience_seconds *= 2
 
     def keep_from(
@@ -121,6 +125,8 @@ class KeptRoom:
 
         `waiters` must be sorted by position.
         """
+        if waiters and not asker.requirements.warm:
+            node = node.without_warm_pods()
         # A waiter fits only if it leaves room for those who keep the node, so this gains a copy with each of them.
         must_fit = [node]
         for waiter in waiters:
@@ -132,7 +138,7 @@ class KeptRoom:
                 continue
             if not waiter.may_keep or now_s - waiter.since_s < KEEP_AFTER_SECONDS:
                 continue
-            if not self._may_keep(waiter, node) or not _can_ever_fit(node, waiter, parameters):
+            if not self._may_keep(waiter, node) or not _can_ever_fit(node, waiter, parameters, now_s):
                 continue
             node_with_waiter = _with_waiter(node, waiter, parameters)
             if not _fits(node_with_waiter, asker, parameters, now_s):
@@ -141,6 +147,20 @@ class KeptRoom:
             if self.has_node(waiter.uid):
                 must_fit.append(node_with_waiter)
         return False
+
+    def keep_from_claim(
+        self, asker: Waiter, node: Node, waiters: Sequence[Waiter], parameters: Parameters, now_s: float
+    ) -> bool:
+        """Like `keep_from`, for a Sandbox that would take a warm Pod."""
+        ahead = [waiter for waiter in waiters if waiter.position < asker.position]
+        if not ahead:
+            return False
+        parameters = replace(parameters, starting_cap=None)  # A claim starts no Pod.
+        node = node.without_warm_pods()
+        fitting = [waiter for waiter in ahead if _fits(node, waiter, parameters, now_s)]
+        if _all_fit_beside(asker, node, fitting, parameters, now_s):
+            ahead = [waiter for waiter in ahead if waiter not in fitting]
+        return self.keep_from(asker, node, ahead, parameters, now_s)
 
     def _offer(self, waiter: Waiter, node: Node, now_s: float) -> bool:
         """Leave a node to a Sandbox that fits it. Return False if its time to take it is over."""
@@ -164,29 +184,40 @@ class KeptRoom:
         keeping = self._by_uid.setdefault(waiter.uid, _Keeping())
         if keeping.node_uid is None:
             keeping.node_uid = node.facts.uid
-            keeping.awaited = frozenset(node.account.allocations)
+            keeping.awaited = _working(node)
             keeping.release_at_s = now_s + keeping.patience_seconds
+
+
+def _working(node: Node) -> frozenset[str]:
+    """Return the keys of the allocations whose end frees room. That of a warm Pod also goes when it is claimed."""
+    return frozenset(key for key, each in node.account.allocations.items() if not each.warm)
+
+
+def _all_fit_beside(asker: Waiter, node: Node, waiters: list[Waiter], parameters: Parameters, now_s: float) -> bool:
+    planned = _with_waiter(node, asker, parameters)
+    for waiter in waiters:
+        for _ in range(waiter.equals):
+            if not _fits(planned, waiter, parameters, now_s):
+                return False
+            planned.assume(_allocation_of(waiter, planned, parameters))
+    return True
 
 
 def _fits(node: Node, waiter: Waiter, parameters: Parameters, now_s: float) -> bool:
     return rejection(node, waiter.requirements, waiter.excluded, parameters, now_s) is None
 
 
-def _can_ever_fit(node: Node, waiter: Waiter, parameters: Parameters) -> bool:
-    return can_ever_fit(node, waiter.requirements, waiter.excluded, parameters)
+def _can_ever_fit(node: Node, waiter: Waiter, parameters: Parameters, now_s: float) -> bool:
+    return can_ever_fit(node, waiter.requirements, waiter.excluded, parameters, now_s)
 
 
 def _with_waiter(node: Node, waiter: Waiter, parameters: Parameters) -> Node:
     """Return a copy of a node that also holds the waiting Sandbox, although it may not fit yet."""
-    nominal = waiter.requirements.nominal
-    requests = waiter.requirements.requests_at(node.overcommit_percent(parameters.overcommit_percent))
-    allocation = Allocation(
-        waiter.uid,
-        waiter.uid,
-        node.facts.name,
-        nominal,
-        requests,
-        starting=False,
-        namespace=waiter.requirements.namespace,
-    )
-    return node.with_only([*node.account.allocations.values(), allocation])
+    return node.with_only([*node.account.allocations.values(), _allocation_of(waiter, node, parameters)])
+
+
+def _allocation_of(waiter: Waiter, node: Node, parameters: Parameters) -> Allocation:
+    needs = waiter.requirements
+    requests = needs.requests_at(node.overcommit_percent(parameters.overcommit_percent))
+    key = f"waiter {len(node.account.allocations)}"  # It only has to be unique on this node.
+    return Allocation(key, key, node.facts.name, needs.nominal, requests, starting=False, namespace=needs.namespace)

@@ -28,9 +28,12 @@ def spec_key(requirements: Requirements) -> Requirements:
 class NamespaceKey(NamedTuple):
     expected_usage: tuple[int, ...]  # Of each resource whose ceiling may apply.
     closed_nodes: frozenset[str]
+    is_untested: bool  # Then one Sandbox may cross the memory ceiling.
 
     def covers(self, other: "NamespaceKey") -> bool:
         """Return whether each node that rejects this namespace rejects the other too."""
+        if other.is_untested and not self.is_untested:
+            return False
         uses_no_more = all(map(le, self.expected_usage, other.expected_usage))
         return uses_no_more and self.closed_nodes <= other.closed_nodes
 
@@ -51,7 +54,8 @@ class NamespaceKeys:
         profile = self._profile._replace(namespace=namespace)
         expected_usage = [learned.estimate(profile).expected for learned in self._learned]
         closed_nodes = [health.node_uid for health in self._failing if health.is_closed_to(namespace)]
-        return NamespaceKey(tuple(expected_usage), frozenset(closed_nodes))
+        is_untested = any(learned.is_untested(profile) for learned in self._learned)
+        return NamespaceKey(tuple(expected_usage), frozenset(closed_nodes), is_untested)
 
     def uncovered(self, namespaces: Iterable[str]) -> Iterator[str]:
         """Yield each namespace that may find a node even if all earlier ones find none."""

@@ -1,42 +1,54 @@
 """Decides whether a node's Pods may use more than it has, which is where a ceiling applies.
 
-Sandboxes count with their limits, and other Pods with their requests.
+Sandboxes count with their limits, and other Pods with their requests. Load that no request shows is "hidden".
 """
 
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.resources import Requests
 from sandberth.core.usage.pod import PodUsage
-from sandberth.core.usage.profiles import CPU
+from sandberth.core.usage.profiles import CPU, MEMORY
 
-# Load that no request shows counts only above both of these, so that an ordinary system costs no whole Sandbox.
+# Hidden load counts only above both an amount and a share, so that an ordinary system costs no whole Sandbox.
 _MIN_HIDDEN_MILLICORES = 1000
+_MIN_HIDDEN_BYTES = 2**30
 _MIN_HIDDEN_SHARE = 0.1
 _NOTHING = Requests()
 
 
-def new_pod_overcommits_memory(node: Node, requirements: Requirements) -> bool:
-    return _overcommits_memory(node, added=requirements.requests)
+def new_pod_overcommits_memory(node: Node, requirements: Requirements, now_s: float) -> bool:
+    return _overcommits_memory(node, requirements.requests, now_s)
 
 
-def claim_overcommits_memory(node: Node, _requirements: Requirements) -> bool:
-    return _overcommits_memory(node, added=_NOTHING)  # A warm Pod counts with its limit already.
+def claim_overcommits_memory(node: Node, _requirements: Requirements, now_s: float) -> bool:
+    return _overcommits_memory(node, _NOTHING, now_s)  # A warm Pod counts with its limit already.
 
 
-def _overcommits_memory(node: Node, added: Requests) -> bool:
+def _overcommits_memory(node: Node, added: Requests, now_s: float) -> bool:
     account = node.account
     requested = account.requested.memory + added.memory_bytes
     burst = account.burst_memory + added.memory_burst_bytes
-    return burst > 0 and requested + burst > account.allocatable.memory_bytes
+    unreserved = burst + hidden_memory(node, now_s)
+    return unreserved > 0 and requested + unreserved > account.allocatable.memory_bytes
 
 
-def new_pod_overcommits_cpu(node: Node, requirements: Requirements) -> bool:
-    of_new_warm_pods = sum(pod.profile.cpu_millicores for pod in node.usage.new_warm_pods.values())
+def hidden_memory(node: Node, now_s: float) -> int:
+    if node.usage.breakdown(MEMORY).background <= _MIN_HIDDEN_BYTES:
+        return 0  # This is the usual case, and each decision asks.
+    hidden = node.usage.memory_of_others(now_s) - node.account.foreign.memory_bytes
+    is_large = hidden > max(_MIN_HIDDEN_BYTES, _MIN_HIDDEN_SHARE * node.facts.allocatable.memory_bytes)
+    return hidden if is_large else 0
+
+
+def new_pod_overcommits_cpu(node: Node, requirements: Requirements, now_s: float) -> bool:
+    of_new_warm_pods = sum(
+        pod.profile.cpu_millicores for pod in node.usage.new_warm_pods.values() if pod.may_grow(now_s)
+    )
     added_limits = requirements.profile.cpu_millicores + of_new_warm_pods
     return _overcommits_cpu(node, added_limits, other_usage=node.usage.breakdown(CPU).beside_sandboxes)
 
 
-def claim_overcommits_cpu(node: Node, requirements: Requirements) -> bool:
+def claim_overcommits_cpu(node: Node, requirements: Requirements, _now_s: float) -> bool:
     # The claimed Pod's limit takes the place of its usage.
     of_claimed_pod = min((pod.measured.get(CPU, 0) for pod in claimable(node, requirements)), default=0)
     other_usage = node.usage.breakdown(CPU).beside_sandboxes - of_claimed_pod

@@ -16,6 +16,7 @@ class Breakdown(NamedTuple):
     samples: Mapping[str, int] = MappingProxyType({})  # The usage of each Pod, by attempt ID.
     inflation: float = 1.0  # The reported samples were divided by this, because they exceeded the total.
     beside_sandboxes: int = 0  # The background and the warm Pods, without Sandboxes that have no sample yet.
+    is_from_total: bool = False  # The report had no samples, so they are estimated.
 
 
 def break_down(
@@ -51,13 +52,16 @@ def break_down(
     at_least = max(0, background - may_be_theirs) + of_warm_pods
     at_most = background + of_warm_pods
     beside_sandboxes = min(max(last.beside_sandboxes, at_least), at_most)
-    return Breakdown(total, background, samples, inflation, beside_sandboxes)
+    return Breakdown(total, background, samples, inflation, beside_sandboxes, is_from_total=reported is None)
 
 
 def _divide_by_size(
     account: Account, ours: list[PodUsage], report: Report, resource: Resource, total: int
 ) -> dict[str, int]:
-    """Estimate each Sandbox's usage if a report has only the total. Warm Pods count among the other Pods."""
+    """Estimate each Sandbox's usage if a report has only the total.
+
+    Warm Pods count as idle. If they are not, Sandboxes only wait longer, whereas the opposite error would lose some.
+    """
     if report.complete:
         sizes = {attempt_id: resource.amount(size) for attempt_id, size in report.sandboxes.items()}
         allocated = resource.amount(report.allocated)
@@ -72,12 +76,11 @@ def _divide_by_size(
         if id_in_pool is not None:
             warm_sizes += sizes.pop(id_in_pool, 0)
     sum_of_sizes = sum(sizes.values())
-    other_requests = max(0, allocated - sum_of_sizes)
+    other_requests = max(0, allocated - sum_of_sizes - warm_sizes)
     if resource.is_reserved:
         to_divide = max(0, total - other_requests)
-    else:  # Other Pods often use far less CPU than they request, and warm ones use none.
-        active_others = max(0, other_requests - warm_sizes)
-        to_divide = total * sum_of_sizes // max(1, sum_of_sizes + active_others)
+    else:  # Other Pods often use far less CPU than they request.
+        to_divide = total * sum_of_sizes // max(1, sum_of_sizes + other_requests)
     parts = {attempt_id: to_divide * size // sum_of_sizes for attempt_id, size in sizes.items() if size}
     for each in ours:
         if each.key in parts:

@@ -24,6 +24,11 @@ class ClusterUsage:
         """Return what one such Sandbox will use once it works."""
         return self.learned[resource].estimate(profile)
 
+    def count_placement(self, profile: Profile) -> None:
+        """Record that a Sandbox has got a node or a warm Pod, and so will put its estimate to the test."""
+        for learned in self.learned.values():
+            learned.count_placement(profile)
+
     def of_pod(self, allocation: Allocation) -> PodUsage | None:
         """Return a Pod's usage, even if the Pod is only planned, or None if it is part of the background."""
         if allocation.attempt_id is None:
@@ -73,9 +78,13 @@ class ClusterUsage:
             self._add_to_node(pod)
 
     def allocation_changed(self, allocation: Allocation) -> None:
-        if (pod := self._pods.get(allocation)) is not None:
-            with self._changing(pod):
-                pod.follow_allocation()
+        pod = self._pods.get(allocation)
+        if pod is None:
+            return
+        if pod.warm and not allocation.warm:
+            self.count_placement(pod.profile)
+        with self._changing(pod):
+            pod.follow_allocation()
 
     # --- warm Pods ---
 

@@ -33,6 +33,7 @@ MAX_SIZES_PER_NAMESPACE = 32
 MAX_NAMESPACES = 1024
 FADES_AFTER_SECONDS = 3600.0
 FORGOTTEN_AFTER_SECONDS = 6 * 3600.0
+UNTESTED_AFTER_SECONDS = 300.0
 _HALF_LIFE_SECONDS = 600.0
 _RECENT_HALF_LIFE_SECONDS = 30.0
 _MAX_DECAY_SECONDS = 60.0  # A pause between two batches is no evidence, so it shifts no weight to the second.
@@ -86,6 +87,7 @@ class UsageHistory:
     starts: _Average = field(default_factory=_Average)
     recent: _Average = field(default_factory=lambda: _Average(_RECENT_HALF_LIFE_SECONDS))
     sandbox_uids: list[str] = field(default_factory=list)  # Of the first few that have become steady or ended.
+    placed_s: float = -inf
 
     def add_new(self, used: int, limit: int, now_s: float, *, earlier_peak: int | None) -> None:
         self.recent.add(used, limit, now_s)
@@ -150,6 +152,18 @@ class LearnedUsage:
         """Return from how many steady or ended Sandboxes an estimate was learned, up to `MIN_SANDBOXES`."""
         history = self._history_of(profile)
         return len(history.sandbox_uids) if history.long.freshness(self._now_s) else 0
+
+    def is_untested(self, profile: Profile) -> bool:
+        """Return whether an estimate exceeds the size, although no such Sandbox has been placed or measured lately."""
+        history = self._history_of(profile)
+        idle_seconds = self._now_s - max(history.placed_s, history.recent.updated_s)
+        exceeds_size = self.estimate(profile).expected > self.resource.amount(profile)
+        return exceeds_size and idle_seconds > UNTESTED_AFTER_SECONDS
+
+    def count_placement(self, profile: Profile) -> None:
+        history = self._history_of(profile)
+        if history is not _NO_HISTORY:
+            history.placed_s = self._now_s
 
     def _history_of(self, profile: Profile) -> UsageHistory:
         return self._namespaces.get(profile.namespace, {}).get(profile.size_class, _NO_HISTORY)

@@ -7,7 +7,7 @@
 A new one is expected to use what similar ones do (`history.py`). That is looked up for each forecast, so a lesson
 applies to all nodes at once, and the node whose report taught it does not look emptier than the others.
 
-A warm Pod that runs its program is new too, until a report has all of its samples or for at most a minute.
+A warm Pod that runs its program is new for a minute too.
 """
 
 from collections.abc import Iterator, Mapping
@@ -22,7 +22,7 @@ from sandberth.core.usage.breakdown import Breakdown, break_down
 from sandberth.core.usage.forecast import Forecast
 from sandberth.core.usage.history import LearnedUsage
 from sandberth.core.usage.pod import PodUsage, Stage
-from sandberth.core.usage.profiles import CPU, Resource
+from sandberth.core.usage.profiles import CPU, MEMORY, Resource
 from sandberth.core.usage.smoothing import smoothed_cpu
 from sandberth.core.usage.sums import UsageSums
 
@@ -72,6 +72,16 @@ class NodeUsage:
     def breakdown(self, resource: Resource) -> Breakdown:
         """Return the last measurement, however old it is."""
         return self._sums[resource].breakdown
+
+    def memory_of_others(self, now_s: float) -> int:
+        """Return what is used by anything but Sandboxes and warm Pods, as far as that is known."""
+        requested = self._account.foreign.memory_bytes
+        if not self.is_measured(now_s):
+            return requested
+        breakdown = self.breakdown(MEMORY)
+        used = min(breakdown.background, breakdown.beside_sandboxes)
+        # A mere total includes the system and the page cache, which must not be taken for load.
+        return min(used, requested) if breakdown.is_from_total else used
 
     def measured_cpu(self, now_s: float) -> int:
         """Return how much of its allocatable CPU the node last used, or 0 if that is too long ago."""
@@ -142,13 +152,15 @@ class NodeUsage:
         """Update each Pod's stage and measured usage, and learn from them."""
         pods = list(self.pods.values())
         running = [pod for pod in pods if not pod.allocation.starting and pod.is_listed(report)]
-        self._advance_stages(running, report, now_s)
+        self._advance_stages(running, now_s)
         pod_uids = {pod.allocation.pod_uid for pod in pods}
         ended_new = [pod for pod in self._new_at_last_report if pod.allocation.pod_uid not in pod_uids]
         self._new_at_last_report = [pod for pod in pods if not pod.warm and not pod.is_steady]
 
         account = self._account
         for resource, sums in self._sums.items():
+            if resource.samples(report) is None:
+                _move_warm_pods_to_background(pods, resource)
             breakdown = break_down(account, pods, report, resource, resource.amount(used), last=sums.breakdown)
             self._take_samples(resource, breakdown)
             background_share = breakdown.background / max(1, resource.amount(account.allocatable))
@@ -161,12 +173,12 @@ class NodeUsage:
         counts_until_s = max(fresh_until_s, now_s + MEASUREMENT_TTL_SECONDS)
         self._expiry = _Expiry(fresh_until_s, counts_until_s)
 
-    def _advance_stages(self, running: list[PodUsage], report: Report, now_s: float) -> None:
+    def _advance_stages(self, running: list[PodUsage], now_s: float) -> None:
         for pod in running:
             if pod.is_steady:
                 continue
             pod.mark_running(now_s)
-            if not pod.may_grow(now_s) or (pod.warm and _has_all_samples(report, pod)):
+            if not pod.may_grow(now_s):
                 pod.stage = Stage.STEADY
         for pod in list(self.new_warm_pods.values()):
             if not pod.may_grow(now_s):
@@ -185,7 +197,8 @@ class NodeUsage:
         self._sums[resource] = sums
 
 
-def _has_all_samples(report: Report, pod: PodUsage) -> bool:
-    """That for CPU takes two readings, so the Pod has warmed up by then."""
-    given = [samples for samples in (report.sandbox_cpu, report.sandbox_memory) if samples is not None]
-    return bool(given) and all(pod.key in samples for samples in given)
+def _move_warm_pods_to_background(pods: list[PodUsage], resource: Resource) -> None:
+    """A total gives them no samples, so they would keep for ever a share from before they were known to be warm."""
+    for pod in pods:
+        if pod.warm:
+            pod.measured.pop(resource, None)

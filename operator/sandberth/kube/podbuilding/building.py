@@ -125,6 +125,7 @@ def _pod(
     if requirements.divides_cpu:
         request = requirements.cpu_request_at(overcommit_percent) - requirements.overhead_cpu
         pod_spec["containers"][0]["resources"]["requests"]["cpu"] = format_cpu(request)
+        annotations = {**annotations, names.OVERCOMMIT_ANNOTATION: str(overcommit_percent)}
     # This is not part of `base_pod_spec`, where it would change the digests of existing warm Pods.
     if _gets_low_ports(pod_spec):
         pod_spec["securityContext"] = {"sysctls": [dict(names.LOW_PORTS_SYSCTL)], **pod_spec["securityContext"]}

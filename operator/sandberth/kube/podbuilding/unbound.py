@@ -21,10 +21,14 @@ _NARROW_TERM = {
 _WIDE_TERM = _NARROW_TERM | {"namespaceSelector": {}}
 
 
-def as_unbound(pod: dict[str, Any], source: str) -> dict[str, Any]:
+def as_unbound(pod: dict[str, Any], source: str, ceilings: str = "") -> dict[str, Any]:
     """Return a Pod without a node, under a scheduler name that no kube-scheduler serves."""
     spec = {key: value for key, value in pod["spec"].items() if key != "nodeName"}
-    annotations = {**pod["metadata"]["annotations"], names.SOURCE_ANNOTATION: source}
+    annotations = {
+        **pod["metadata"]["annotations"],
+        names.SOURCE_ANNOTATION: source,
+        names.CEILINGS_ANNOTATION: ceilings,
+    }
     annotations.pop(names.NODE_UID_ANNOTATION, None)
     metadata = {**pod["metadata"], "annotations": annotations}
     return {**pod, "metadata": metadata, "spec": {**spec, "schedulerName": names.UNBOUND_SCHEDULER_NAME}}

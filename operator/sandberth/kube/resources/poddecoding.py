@@ -39,7 +39,7 @@ from sandberth.kube.resources.podterms import anti_affinity_terms, full_node_ter
 
 _POD_DECODER: Final = msgspec.json.Decoder(Pod)
 _NO_KEYS: Final[frozenset[str]] = frozenset()
-_MAX_GENERATION_DIGITS: Final = 19  # A generation is a 64-bit integer.
+_MAX_DIGITS: Final = 19  # A generation is a 64-bit integer.
 # Placement considers at most this many images of one Pod, so that a Pod with many containers cannot slow it down.
 _MAX_IMAGES: Final = 16
 _EARLIER_ROOT_CAPABILITIES: Final[dict[str, Any]] = {
@@ -123,7 +123,8 @@ def pod_facts(pod: Pod) -> PodFacts:
         # Its Sandbox or pool
         owner_uid=sandbox_uid,
         attempt_id=None if controller is None else _attempt_id(controller.uid, labels),
-        generation=_generation(annotations),
+        generation=_number(annotations.get(names.GENERATION_ANNOTATION)),
+        overcommit_percent=_number(annotations.get(names.OVERCOMMIT_ANNOTATION)),
         spec_digest=annotations.get(names.SPEC_ANNOTATION, ""),
         warm=warm,
         claimed=claimed,
@@ -269,9 +270,8 @@ def _attempt_id(owner_uid: str, labels: Mapping[str, str]) -> str | None:
     return None
 
 
-def _generation(annotations: Mapping[str, str]) -> int | None:
-    text = annotations.get(names.GENERATION_ANNOTATION)
-    if not text or len(text) > _MAX_GENERATION_DIGITS:
+def _number(text: str | None) -> int | None:
+    if not text or len(text) > _MAX_DIGITS:
         return None
     return int(text) if text.isascii() and text.isdecimal() else None
 
@@ -295,6 +295,7 @@ def _unbound(pod: Pod, scheduled: PodCondition | None) -> Unbound | None:
         gates=tuple(gate["name"] for gate in spec.scheduling_gates or ()),
         source=annotations.get(names.SOURCE_ANNOTATION, ""),
         asks_for_node=scheduled is not None and scheduled.reason == "Unschedulable",
+        ceilings=annotations.get(names.CEILINGS_ANNOTATION),
     )
 
 

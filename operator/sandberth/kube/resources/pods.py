@@ -58,6 +58,7 @@ class Unbound(msgspec.Struct, frozen=True):
     gates: tuple[str, ...]
     source: str
     asks_for_node: bool  # Whether it is marked as unschedulable.
+    ceilings: str | None = None  # Those that were active when it was built. Earlier releases did not record them.
 
 
 class PodFacts(msgspec.Struct, frozen=True):
@@ -112,6 +113,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     claimed: Claimed | None = None
     unbound: Unbound | None = None
     spec_digest: str = ""  # A digest of the Sandbox spec that this Pod was built from.
+    overcommit_percent: int | None = None  # The ratio by which its CPU request was divided, if that is recorded.
     images: tuple[str, ...] = ()
     priority: int = 0
     # The node that preemption nominated for the unbound Pod, if it differs from the field `node_name` above. That

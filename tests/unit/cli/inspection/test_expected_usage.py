@@ -56,7 +56,7 @@ def message_after(resource, used, count, requirements=BURSTING):
     fleet = a_fleet()
     teach(fleet, resource, used, count, requirements)
     why = Rejection.CPU_CEILING if resource is CPU else Rejection.MEMORY_CEILING
-    return no_node_message(NodeChoice(None, rejected={why: 1}), fleet, requirements, CEILINGS_ON)
+    return no_node_message(NodeChoice(None, rejected={why: 1}), fleet, requirements, CEILINGS_ON, NOW_S)
 
 
 @pytest.mark.parametrize(
@@ -99,9 +99,9 @@ def test_operator_and_command_say_that_an_empty_node_is_smaller_than_the_expecte
     _, rejected = evaluate_all(fleet, BURSTING, parameters=CEILINGS_ON, now_s=NOW_S)
     by_reason = {each.reason: each for each in obstacles(rejected, BURSTING, CEILINGS_ON)}
 
-    assert no_node_message(choice, fleet, BURSTING, CEILINGS_ON).endswith("more than some nodes have in total")
+    assert "more than some nodes have in total" in no_node_message(choice, fleet, BURSTING, CEILINGS_ON, NOW_S)
     obstacle = by_reason[Rejection.MEMORY_CEILING]
-    assert obstacle.lacking == "small has 8Gi of memory in total, and the Sandbox is expected to use 12Gi"
+    assert obstacle.lacking == "small has 8Gi of memory for Sandboxes, and this one is expected to use 12Gi"
     assert obstacle.remedy == "wait for room on a larger node, or add one"
 
 

@@ -14,7 +14,6 @@ from sandberth.control.sandboxes.placing.actions import (
     Create,
     CreateUnbound,
     Delegate,
-    RecordColdStart,
     Replace,
     Until,
     Wait,
@@ -114,17 +113,9 @@ def test_warm_pod_helps_only_against_a_lack_of_quota_or_nodes(inputs, reason, un
     assert isinstance(action(warm_pod=HIT, **inputs), expected)
 
 
-@pytest.mark.parametrize(
-    ("reason", "expected"),
-    [
-        (MissReason.NO_READY_POD, RecordColdStart),
-        (MissReason.CLAIM_REJECTED, RecordColdStart),
-        (MissReason.DIFFERENT, Create),
-        (MissReason.UNSUPPORTED, Create),
-    ],
-)
-def test_cold_start_is_recorded_first_only_if_another_leader_could_claim_a_warm_pod(reason, expected):
-    assert isinstance(action(warm_pod=Miss(None, reason, "")), expected)
+@pytest.mark.parametrize("reason", MissReason)
+def test_sandbox_without_a_warm_pod_gets_a_new_one(reason):
+    assert isinstance(action(warm_pod=Miss(None, reason, "")), Create)
 
 
 def test_brief_network_obstacle_sets_a_timer_and_writes_no_status():

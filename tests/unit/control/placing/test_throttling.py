@@ -143,7 +143,7 @@ async def test_binding_keeps_its_reservation_if_only_the_read_after_it_is_thrott
         await harness.step(uid)
 
     assert harness.api.verbs() == ["bind"]
-    assert not harness.reconciler._binder.cancel_if_throttled(harness.reconciler.notes[uid].attempts)
+    assert not harness.reconciler._binder.cancel_unless_in_doubt(harness.reconciler.notes[uid].attempts)
 
 
 async def test_throttled_sandbox_keeps_its_capacity_from_a_younger_one():

@@ -267,18 +267,18 @@ def test_message_for_a_sandbox_that_fits_no_node_lists_the_most_frequent_rejecti
     empty = a_fleet()
     empty.forget_node("uid-of-node-a")
 
-    message = no_node_message(decision, fleet, some_requirements(), Parameters())
+    message = no_node_message(decision, fleet, some_requirements(), Parameters(), now_s=0)
 
     assert message.startswith("0 of 5 nodes are eligible: 4 ")
     assert f"1 {Rejection.CORDONED}" in message
-    assert no_node_message(decision, empty, some_requirements(), Parameters()) == "the cluster has no nodes"
+    assert no_node_message(decision, empty, some_requirements(), Parameters(), now_s=0) == "the cluster has no nodes"
 
 
 def test_message_of_a_pending_sandbox_says_that_its_preferred_node_does_not_exist() -> None:
     decision = NodeChoice(None, rejected={Rejection.CORDONED: 1}, preferred=False)
 
     assert "the preferred node nowhere does not exist" in no_node_message(
-        decision, a_fleet(), some_requirements(preferred_node="nowhere"), Parameters()
+        decision, a_fleet(), some_requirements(preferred_node="nowhere"), Parameters(), now_s=0
     )
 
 

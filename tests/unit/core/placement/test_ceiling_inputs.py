@@ -46,16 +46,7 @@ async def run_two_servers_of_2gi(cluster):
 
 
 def report_only_totals(cluster):
-    """Make the reports look like those of the source `api`."""
-    store = cluster.api.store
-
-    def store_without_figures(path, body):
-        if "/nodecapacities/" in path:
-            del body["status"]["report"]["sandboxCpu"]
-            del body["status"]["report"]["sandboxMemory"]
-        return store(path, body)
-
-    cluster.api.store = store_without_figures
+    cluster.reports_only_totals = True
 
 
 def stop_reports(cluster):

@@ -92,7 +92,7 @@ def test_first_burst_stops_at_the_nodes_cpus_and_goes_on_once_it_has_idled_for_a
     cluster.report(after_seconds=59)
     assert choose(cluster.fleet, AGENT, **cluster.how).rejected == {Rejection.CPU_CEILING: 1}
     assert not admits_claim(node, AGENT, CEILING, cluster.how["now_s"])
-    assert can_ever_fit(node, AGENT, frozenset(), CEILING)
+    assert can_ever_fit(node, AGENT, frozenset(), CEILING, NOW_S)
 
     cluster.report(after_seconds=1)
 

@@ -179,7 +179,7 @@ def test_node_that_is_full_of_warm_pods_names_the_ceiling_only_to_a_sandbox_that
 
     assert why_not(fleet) is Rejection.MEMORY_CEILING
     assert why_not(fleet, some_requirements(100, 32 * GIB)) is Rejection.MEMORY
-    assert can_ever_fit(fleet.by_name("a"), BURSTING, frozenset(), ON)
+    assert can_ever_fit(fleet.by_name("a"), BURSTING, frozenset(), ON, NOW_S)
 
 
 def test_idle_node_does_not_blame_the_ceiling_for_a_sandbox_that_needs_another_node():

@@ -190,16 +190,23 @@ def test_what_is_learned_is_bounded_and_the_sizes_of_one_namespace_push_out_no_o
     assert learned.estimate(team).expected == GIB
 
 
-@with_and_without_figures
-@pytest.mark.parametrize("neighbour", [{"kind": "other", "uses": 12_288}, {"kind": "warm", "uses": 12_288}])
-def test_database_or_pool_beside_idle_sandboxes_does_not_close_an_empty_node(has_figures, neighbour):
+@pytest.mark.parametrize(
+    ("kind", "has_figures", "expected"),
+    [
+        ("other", True, 25),
+        ("other", False, 25),
+        ("warm", True, 25),
+        ("warm", False, 5),  # A total cannot tell this pool from an idle one beside heavy Sandboxes.
+    ],
+)
+def test_database_or_pool_beside_idle_sandboxes_does_not_close_an_empty_node(kind, has_figures, expected):
     cluster = Cluster("a", "empty", has_figures=has_figures)
     cluster.run("a", uses=50, times=4)
     cluster.settle()
-    cluster.run("a", reserved=12_288, limit=12_288, **neighbour)
+    cluster.run("a", reserved=12_288, limit=12_288, uses=12_288, kind=kind)
     cluster.settle()
 
-    assert cluster.takes("empty") == 25
+    assert cluster.takes("empty") == expected
 
 
 @with_and_without_figures
@@ -343,7 +350,7 @@ def test_estimate_exceeds_the_measurement_by_at_most_the_unused_limits_of_young_
     for node in NODES:
         here = [(settles, fields) for settles, fields in pods if fields["node"] == node]
         measured = sum(fields["uses"] for _, fields in here)
-        young = [fields for settles, fields in here if not settles and fields["kind"] == "sandbox"]
+        young = [fields for settles, fields in here if not settles and fields["kind"] != "other"]
         min_extra = sum(max(0, fields["reserved"] - fields["uses"]) for fields in young)
         max_extra = sum(4096 - fields["uses"] for fields in young)
         assert measured + min_extra <= cluster.estimate(node) <= measured + max_extra

@@ -251,7 +251,7 @@ SITUATIONS = [
     row(idle_agents_of_an_unknown_kind, {"seconds": 80}),
     # The price of the design, and its limits.
     row(heavy_wave_after_many_short_jobs, {"evicted": 12}),
-    row(pool_of_servers_that_are_light_until_claimed, {"seconds": 80}),
+    row(pool_of_servers_that_are_light_until_claimed, {"seconds": 320}),
     row(agents_that_are_busy_a_fifth_of_the_time, {"running": 21, "% slowed": 3}),
     row(idle_agents_with_a_new_memory_limit, {"at once": 8}),
     row(builds_after_idle_sandboxes, {"at once": 32, "running": 8, "% slowed": 40}, idle=8),

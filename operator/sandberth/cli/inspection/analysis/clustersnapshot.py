@@ -113,6 +113,7 @@ class ClusterSnapshot:
             await asyncio.gather(self._read_nodes(), self._read_capacities(), self._read_flags(), self._read_pools())
         finally:
             self.now_s = self.state.now_s()
+            self.state.ledger.expire_reports(self.now_s)
             self.state.ledger.rebuild_optimistic_sums()
 
     @asynccontextmanager

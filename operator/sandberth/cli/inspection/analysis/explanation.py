@@ -189,7 +189,7 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
 
     placement = sandbox.status.placement
     if placement is not None and (placement.cold_attempt or 0) > placement.attempt:
-        starts = Starts(cold_reason="it got no warm Pod when this attempt began")
+        starts = Starts(cold_reason="no warm Pod was free when its own Pod was requested")
     else:
         starts = claim(snapshot, sandbox, requirements, 1)
     giving_way = len(victims(snapshot, requirements, 1 - starts.warm))

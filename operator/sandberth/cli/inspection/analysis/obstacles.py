@@ -8,12 +8,13 @@ from typing import NamedTuple
 
 from sandberth.cli.inspection.analysis.nodes import natural
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Rejection
-from sandberth.core.placement.ceilings import CEILINGS, Ceiling, needs_larger_node
+from sandberth.core.placement.ceilings import CEILINGS, Ceiling
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.largernodes import memory_left, needs_larger_node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
-from sandberth.core.usage.profiles import CPU
+from sandberth.core.usage.profiles import CPU, MEMORY
 from sandberth.core.wording import counted
 
 LARGER_NODE_REMEDY = "wait for room on a larger node, or add one"
@@ -124,14 +125,14 @@ def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> 
 
 
 def _ceiling(ceiling: Ceiling, node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
-    account = node.account
     resource = ceiling.resource
     formats = _CORES if resource is CPU else _BYTES
     total = resource.amount(node.facts.allocatable)
-    used = node.usage.forecast(resource, account.last_report.seen_at_s).expected
+    reported_s = node.account.last_report.seen_at_s
+    used = node.usage.forecast(resource, reported_s).expected
     own = node.fleet.usage.estimate(resource, requirements.profile).expected
-    if own > total and needs_larger_node(node, requirements, parameters):
-        return _smaller_than_expected(total, own, formats, resource.name)
+    if resource is MEMORY and needs_larger_node(node, requirements, parameters, reported_s):
+        return _smaller_than_expected(memory_left(node, reported_s), own)
     limit = total * ceiling.percent(parameters) // 100
     sandboxes = [pod for pod in node.usage.pods.values() if not pod.warm]
     of_new = sum(resource.amount(pod.allocation.nominal) for pod in sandboxes if not pod.is_steady)
@@ -154,12 +155,12 @@ def ceiling_remedy(ceiling: Ceiling, parameters: Parameters, *, awaited: str) ->
     return f"wait for {awaited}, add a node, or {change} the flag {ceiling.flag}"
 
 
-def _smaller_than_expected(total: int, expected: int, formats: _Formats, what: str) -> Lack:
+def _smaller_than_expected(left: int, expected: int) -> Lack:
     def text(formatted: Callable[[int], str]) -> str:
-        return f"has {formatted(total)} of {what} in total, and the Sandbox is expected to use {formatted(expected)}"
+        return f"has {formatted(left)} of memory for Sandboxes, and this one is expected to use {formatted(expected)}"
 
-    rounded = text(lambda amount: formats.rounded(amount, total))
-    return Lack(expected - total, text(formats.exact), never_fits=True, rounded_text=rounded, remedy=LARGER_NODE_REMEDY)
+    rounded = text(lambda amount: _BYTES.rounded(amount, left))
+    return Lack(expected - left, text(_BYTES.exact), never_fits=True, rounded_text=rounded, remedy=LARGER_NODE_REMEDY)
 
 
 def _storage(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:

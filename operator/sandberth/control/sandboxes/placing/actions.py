@@ -22,11 +22,6 @@ class Claim:
 
 
 @dataclass(frozen=True, slots=True)
-class RecordColdStart:
-    """Write that this attempt takes no warm Pod, so that another leader cannot claim one too. Then decide again."""
-
-
-@dataclass(frozen=True, slots=True)
 class Create:
     """Reserve room on the chosen node, and create the Pod there."""
 
@@ -61,6 +56,14 @@ class Replace:
     pod: PodFacts
     why: str
     is_ineffective: bool = False  # The Pod is up to date, but cannot get the Sandbox a node.
+
+
+@dataclass(frozen=True, slots=True)
+class ReplaceForFlags:
+    """Delete the unbound Pod, because the next one will differ. The Sandbox keeps its place in the queue."""
+
+    pod: PodFacts
+    requirements: Requirements
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +107,7 @@ class Wait:
     pod_to_mark: PodFacts | None = None  # It is marked as unschedulable, so that an autoscaler adds a node.
 
 
-Action = Claim | RecordColdStart | Create | CreateUnbound | Bind | Replace | ReplaceForNode | Delegate | Wait
+Action = Claim | Create | CreateUnbound | Bind | Replace | ReplaceForFlags | ReplaceForNode | Delegate | Wait
 
 
 def rejected(reason: PlacedReason, message: str, requirements: Requirements | None) -> Wait:

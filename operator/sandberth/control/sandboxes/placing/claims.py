@@ -5,6 +5,7 @@
 3. With `start: OnClaim` a second patch follows, because a kubelet sometimes misses the first.
 
 A cold start of a Sandbox that matches a pool is recorded in the status first, or another leader could claim as well.
+That happens only when its Pod is about to be created, so one that waits can still claim.
 """
 
 import logging
@@ -71,12 +72,13 @@ class Claims:
             return claim.hit
         claim.forget_hit()
         self._state.warm.release(work.uid)
-        found = await self._choose_pod(work, requirements, excluded)
-        if isinstance(found, Miss) and self._reader.is_unchanged(work):
-            self._count_miss(work, found)
-        return found
+        return await self._choose_pod(work, requirements, excluded)
 
-    async def record_cold_start(self, work: Work) -> None:
+    async def record_cold_start(self, work: Work, miss: Miss) -> None:
+        """Count a miss. If the pool could have served the Sandbox, rule out a claim for this attempt."""
+        self._count_miss(work, miss)
+        if miss.reason not in {MissReason.NO_READY_POD, MissReason.CLAIM_REJECTED}:
+            return
         placement = work.status.placement or Decision()
         placement = placement.model_copy(update={"cold_attempt": work.next_attempt})
         await self._writer.write(work, work.status.model_copy(update={"placement": placement}))
@@ -119,7 +121,6 @@ class Claims:
             return False
         verdict = await Validator(state).validate(sandbox)
         excluded = work.notes.excluded.refresh(state.fleet.nodes, work.now_s, sandbox.spec)
-        excluded |= self._waits.kept_for_others(work.uid)
         if verdict.requirements is None:
             return False
         found = await self._choose_pod(work, verdict.requirements, excluded)
@@ -134,18 +135,26 @@ class Claims:
         state = self._state
         sandbox = work.sandbox
         template = sandbox.spec.pod_template
-        found = find_warm_pod(state, sandbox, requirements, excluded)
+        found = self._find_in_turn(work, requirements, excluded)
         if isinstance(found, Hit) and work.notes.claim.rejection:
             return Miss(found.cached_pool, MissReason.CLAIM_REJECTED, work.notes.claim.rejection)
         if isinstance(found, Hit) and template is not None:
             labels = pod_metadata(sandbox)["labels"]
             if terms := anti_affinity_terms(template.spec.get("affinity"), sandbox.namespace, labels):
                 excluded |= await repelling_nodes(state, terms)
-                found = find_warm_pod(state, sandbox, requirements, excluded)
+                found = self._find_in_turn(work, requirements, excluded)
         while isinstance(found, Hit) and not is_admitted(state, found):
             if problem := await check_admission(state, found, sandbox, requirements):
                 return Miss(found.cached_pool, MissReason.CLAIM_REJECTED, problem)
-            found = find_warm_pod(state, sandbox, requirements, excluded)
+            found = self._find_in_turn(work, requirements, excluded)
+        return found
+
+    def _find_in_turn(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
+        """Find a warm Pod on a node whose room no Sandbox ahead of this one needs."""
+        found = find_warm_pod(self._state, work.sandbox, requirements, excluded)
+        while isinstance(found, Hit) and self._waits.keep_from_claim(work.ticket, requirements, found.node):
+            excluded |= {found.node.facts.uid}
+            found = find_warm_pod(self._state, work.sandbox, requirements, excluded)
         return found
 
     async def claim(self, work: Work, hit: Hit, requirements: Requirements) -> None:

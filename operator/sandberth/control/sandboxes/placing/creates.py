@@ -1,7 +1,8 @@
 """Sends the request that creates or binds a Sandbox's Pod, and reports a missing response in the status."""
 
 import asyncio
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from pydantic import ValidationError
@@ -54,6 +55,16 @@ class Creates:
         is_pod_unchanged = self._state.stores.pods.get(pod.uid) is pod
         return pod if is_pod_unchanged and self._reader.is_unchanged(work) else REQUEUE
 
+    @contextmanager
+    def writing_first(self, work: Work) -> Iterator[None]:
+        """Surround a status write without which the open request must never be sent."""
+        try:
+            yield
+        except BaseException:
+            self._binder.cancel_unless_in_doubt(work.notes.attempts)
+            raise
+        self._adopt_own_write(work)
+
     async def _schedule_retry(self, work: Work, unanswered: Unanswered) -> Result:
         self._waits.forget(work.uid)
         request = work.notes.attempts.open_request
@@ -103,7 +114,7 @@ class Creates:
         return result
 
     def _adopt_own_write(self, work: Work) -> None:
-        """Update `work` with the status written during a slow Pod create, unless the Sandbox was edited or deleted."""
+        """Update `work` with the status that was just written, unless the Sandbox was edited or deleted."""
         newest = self._state.stores.sandboxes.get(work.uid)
         if newest is None or newest is work.seen:
             return

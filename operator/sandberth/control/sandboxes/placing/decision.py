@@ -17,8 +17,8 @@ from sandberth.control.sandboxes.placing.actions import (
     Create,
     CreateUnbound,
     Delegate,
-    RecordColdStart,
     Replace,
+    ReplaceForFlags,
     ReplaceForNode,
     Until,
     Wait,
@@ -28,7 +28,7 @@ from sandberth.control.sandboxes.placing.inputs import ClusterInputs, NewPodInpu
 from sandberth.control.sandboxes.placing.manifests import pod_for_scheduler, pod_on_node, unbound_pod
 from sandberth.control.scheduling.autoscalers import autoscaler_note
 from sandberth.control.scheduling.explanation import no_node_message
-from sandberth.control.scheduling.warmstart import Hit, Miss
+from sandberth.control.scheduling.warmstart import Hit
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.bestofk import choose
 from sandberth.core.placement.ceilings import AT_A_CEILING
@@ -38,7 +38,7 @@ from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.request import Request
-from sandberth.kube.names import WAITS_FOR_NODE, MissReason, PlacedReason, SandboxCondition
+from sandberth.kube.names import WAITS_FOR_NODE, PlacedReason, SandboxCondition
 from sandberth.kube.podbuilding.admitted import as_admitted, with_admitted_nodes
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.podbuilding.unbound import source_of
@@ -64,6 +64,7 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
     obstacles = inputs.obstacles
     unbound = inputs.unbound
     queue = inputs.queue
+    requirements = inputs.new_pod.requirements
 
     # 1. After a rejected or lost Pod, the Sandbox pauses. Its status keeps the reason that it has.
     if obstacles.backoff_seconds > 0:
@@ -82,21 +83,18 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
         return Replace(unbound.pod, "the Sandbox or its network had changed")
     if unbound.pod is not None and not unbound.may_bind:
         return Replace(unbound.pod, "the operator may not bind Pods")
+    if unbound.pod is not None and unbound.has_outdated_flags and requirements is not None:
+        return ReplaceForFlags(unbound.pod, with_admitted_nodes(requirements, unbound.pod))
 
     # 4. A Pod that the API server would reject must not take room from others.
-    requirements = inputs.new_pod.requirements
     if obstacles.spec_problem or requirements is None:
         return rejected(PlacedReason.INVALID_POD, obstacles.spec_problem, requirements)
     if obstacles.webhook_failure:
         return rejected(PlacedReason.REFUSED_BY_POLICY, obstacles.webhook_failure, requirements)
 
-    # 5. A warm Pod already has its room and its quota, so taking one overtakes nobody. If a pool could have served the
-    #    Sandbox but has no Pod for it, the cold start is recorded first.
-    match inputs.warm_pod:
-        case Hit() as hit:
-            return Claim(hit, requirements)
-        case Miss(reason=MissReason.NO_READY_POD | MissReason.CLAIM_REJECTED):
-            return RecordColdStart()
+    # 5. A warm Pod already has its room and its quota. One is offered only if nobody ahead needs that room.
+    if isinstance(inputs.warm_pod, Hit):
+        return Claim(inputs.warm_pod, requirements)
 
     # 6. Those that already wait for the namespace's quota go first.
     if queue.quota_rejection is not None:
@@ -228,7 +226,7 @@ def _suits_optional_scheduler(
         return False
     parameters = cluster.parameters
     nodes = cluster.fleet.nodes.values()
-    if parameters.starting_cap is not None or own_rules_may_apply(nodes, requirements, parameters):
+    if parameters.starting_cap is not None or own_rules_may_apply(nodes, requirements, parameters, cluster.now_s):
         return False
     return not any(_is_restricted(node, parameters) for node in nodes)
 
@@ -387,7 +385,7 @@ def _no_node_reason(inputs: SandboxInputs) -> PlacedReason:
 def _no_node_explanation(
     choice: NodeChoice, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
 ) -> str:
-    message = no_node_message(choice, cluster.fleet, requirements, cluster.parameters)
+    message = no_node_message(choice, cluster.fleet, requirements, cluster.parameters, cluster.now_s)
     failures = inputs.failures
     if failures.excluded and failures.last_message:
         message += f"; the last was {failures.last_message}"

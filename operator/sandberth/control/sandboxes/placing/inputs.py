@@ -51,6 +51,7 @@ class UnboundInputs:
     """The Sandbox's unbound Pod, and whether it can have one."""
 
     pod: PodFacts | None = None
+    has_outdated_flags: bool = False
     # These two can cost a request, so they are looked up only if the decision depends on them.
     may_bind: bool = False  # Whether the operator has the permissions.
     can_preempt: bool = False

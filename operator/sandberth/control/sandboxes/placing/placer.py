@@ -15,8 +15,8 @@ from sandberth.control.sandboxes.placing.actions import (
     Create,
     CreateUnbound,
     Delegate,
-    RecordColdStart,
     Replace,
+    ReplaceForFlags,
     ReplaceForNode,
     Until,
     Wait,
@@ -35,6 +35,7 @@ from sandberth.control.scheduling.attempt import DecisionRecord, OpenRequest
 from sandberth.control.scheduling.autoscalers import ask_for_node, needs_full_node_term, with_full_node_term
 from sandberth.control.scheduling.binder import rejection_reason
 from sandberth.control.scheduling.explanation import decision_record, placed_message
+from sandberth.control.scheduling.warmstart import Miss
 from sandberth.control.telemetry.logfilter import NEVER_SUPPRESS
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.bestofk import reserve
@@ -73,35 +74,37 @@ class Placer:
         match action:
             case Claim(hit, requirements):
                 self._waits.count_if_overlooked(work.uid)
+                self._waits.for_node.remove_placed(work.ticket)
                 await self._claims.claim(work, hit, requirements)
-                self._waits.stop_waiting(work)
-                return REQUEUE
-            case RecordColdStart():
-                await self._claims.record_cold_start(work)
                 self._waits.stop_waiting(work)
                 return REQUEUE
             case Create(node, manifest):
                 record = self._reserve(work, inputs, action, decision_seconds)
                 _open_request(work, inputs, manifest, node.facts.name, record)
-                return await self.create(work)
+                return await self._start_cold(work, inputs)
             case CreateUnbound(manifest, requirements):
                 if notes.has_replaced_ineffective_pod or needs_full_node_term(self._state, requirements):
                     manifest = with_full_node_term(self._state, manifest)
                 _open_request(work, inputs, manifest)
-                return await self.create(work)
+                return await self._start_cold(work, inputs)
             case Bind(node, pod):
                 record = self._reserve(work, inputs, action, decision_seconds)
                 _open_request(work, inputs, binding(pod, node.facts), node.facts.name, record)
                 return await self.create(work)
             case Replace(pod, why):
                 return await self._replace(work, pod, why, is_ineffective=action.is_ineffective)
+            case ReplaceForFlags(pod, requirements):
+                notes.has_replaced_ineffective_pod = False
+                notes.pod_with_outdated_flags = pod.uid
+                self._waits.keep_place(work, requirements, inputs.failures.excluded)
+                return await self._replace(work, pod, "a flag had changed")
             case ReplaceForNode(pod=pod):
                 return await self._replace(work, pod, "it had only asked for a node, and one has room now")
             case Delegate(manifest, choice):
                 self._count_decision(choice, decision_seconds)
                 self._waits.for_node.remove(work.uid)
                 _open_request(work, inputs, manifest)
-                return await self.create(work)
+                return await self._start_cold(work, inputs)
             case Wait():
                 self._count_decision(action.choice, decision_seconds)
                 if action.until in {Until.ROOM, Until.ITS_TURN} and notes.waiting_since_s is None:
@@ -118,6 +121,13 @@ class Placer:
             if not self._waits.keep_for_another(work.ticket, action.requirements, action.node):
                 return action
             inputs.queue.kept |= {action.node.facts.uid}
+
+    async def _start_cold(self, work: Work, inputs: SandboxInputs) -> PodFacts | Result:
+        """Send a new create. Its room is reserved by now, so a recorded cold start is not followed by a wait."""
+        if isinstance(inputs.warm_pod, Miss):
+            with self._creates.writing_first(work):
+                await self._claims.record_cold_start(work, inputs.warm_pod)
+        return await self.create(work)
 
     async def create(self, work: Work) -> PodFacts | Result:
         """Send the open request, for the first time or again."""

@@ -1,0 +1,30 @@
+"""Finds the unbound and warm Pods that today's flags would make different.
+
+A Pod's annotations name the flags that it was built with. Its spec alone would not do, because admission may have
+changed that. A Pod without them comes from an earlier release, and stays.
+"""
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.scheduling.autoscalers import active_ceilings, needs_full_node_term
+from sandberth.core.placement.fit import Requirements
+from sandberth.kube.resources.pods import PodFacts
+
+
+def has_outdated_flags(state: State, pod: PodFacts, requirements: Requirements) -> bool:
+    return _has_outdated_request(state, pod, requirements) or _has_outdated_term(state, pod, requirements)
+
+
+def _has_outdated_request(state: State, pod: PodFacts, requirements: Requirements) -> bool:
+    if pod.overcommit_percent is None:
+        return False
+    percent = state.flags.best_of_k_max_overcommit
+    if (node := state.fleet.by_name(pod.node_name)) is not None:
+        percent = node.overcommit_percent(percent)
+    return requirements.cpu_request_at(pod.overcommit_percent) != requirements.cpu_request_at(percent)
+
+
+def _has_outdated_term(state: State, pod: PodFacts, requirements: Requirements) -> bool:
+    if pod.unbound is None or pod.unbound.ceilings in {None, active_ceilings(state.flags.parameters)}:
+        return False
+    has_term = pod.full_node_term is not None
+    return has_term != needs_full_node_term(state, requirements)

@@ -1,0 +1,48 @@
+"""Decides whether a Sandbox should pass over a node on which it would run out of memory even alone.
+
+Too little CPU only slows a Sandbox down, which is better than waiting for a larger node that may never be free.
+"""
+
+from sandberth.core.placement.fit import Requirements, shortage
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.overcommitment import hidden_memory
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.usage.profiles import MEMORY
+
+_MIN_LARGER_RATIO = 1.1  # Nodes of the same type differ a little in their memory.
+
+
+def memory_left(node: Node, now_s: float) -> int:
+    """Return the memory that other Pods leave to Sandboxes and warm Pods."""
+    return max(0, node.facts.allocatable.memory_bytes - node.usage.memory_of_others(now_s))
+
+
+def needs_larger_node(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
+    """Return whether the memory ceiling keeps a Sandbox off a node even after all Sandboxes there have ended."""
+    expected = node.fleet.usage.estimate(MEMORY, requirements.profile).expected
+    left = memory_left(node, now_s)
+    if not parameters.memory_ceiling_percent or expected <= left:
+        return False
+    if requirements.profile.memory_bytes > left and hidden_memory(node, now_s):
+        return True  # It would not fit either if that load had requests.
+
+    # An estimate may be wrong, so the Sandbox waits only if another node has more to offer.
+    min_left = _MIN_LARGER_RATIO * left
+    for peer in node.fleet.largest_first():
+        if peer.facts.allocatable.memory_bytes < min_left:
+            break
+        if memory_left(peer, now_s) >= min_left and _could_take(peer, requirements, parameters, now_s):
+            return True
+    return False
+
+
+def _could_take(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
+    """Return whether a node would be open to the Sandbox once those on it have ended."""
+    if node.health.fails_for_all or node.settings.max_sandboxes == 0:
+        return False
+    allowed = parameters.memory_ceiling_percent * node.facts.allocatable.memory_bytes // 100
+    if node.usage.memory_of_others(now_s) > allowed:
+        return False
+    if requirements.constraints.rejection(node.facts) is not None:
+        return False
+    return shortage(node.emptied(), requirements, node.overcommit_percent(parameters.overcommit_percent)) is None
