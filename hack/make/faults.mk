@@ -3,7 +3,7 @@ SCHEDULES ?= 100000
 MINUTES ?= 3
 N ?= 30
 
-.PHONY: soak soak-kind faults killtest chaos churn prove lifecycles liveness mutants
+.PHONY: soak soak-kind faults killtest chaos churn prove lifecycles liveness twins mutants
 
 soak: test-programs ## tests that take minutes each: silent connections, long leases, storms of faults, kills
 	$(BIN)/pytest -q -m soak tests/integration
@@ -32,6 +32,9 @@ lifecycles: venv ## 20,000 orders of events in a Sandbox's life, against the rea
 
 liveness: venv ## 2,000 histories of a small cluster, in which each Sandbox that fits must start (SEEDS=n, SEED=1; minutes)
 	SANDBERTH_SEEDS=$(or $(SEEDS),2000) SANDBERTH_SEED=$(SEED) $(BIN)/pytest -q -n 2 tests/property/test_liveness.py
+
+twins: venv ## 300 pairs of runs for each promise that a pool, a node, a flag or a restart does no harm (SEEDS=n, SEED=1; minutes)
+	SANDBERTH_SEEDS=$(or $(SEEDS),300) SANDBERTH_SEED=$(SEED) $(BIN)/pytest -q -n 2 tests/property/test_twins.py
 
 mutants: venv ## apply deliberately wrong rules and show which check catches each
 	$(BIN)/python -m tests.long.prove.mutants

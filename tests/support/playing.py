@@ -1,0 +1,205 @@
+"""Plays a `World` on the virtual cluster, whose nodes then evict Pods when their memory runs out."""
+
+import asyncio
+from dataclasses import dataclass, field
+from math import inf
+from random import Random
+from unittest import mock
+
+from sandberth.control.settings import Settings
+from sandberth.core.resources import Resources
+from sandberth.core.usage.profiles import RESOURCES
+from sandberth.flags import Flags
+from sandberth.kube.api.paths import node_path, pod_path
+from sandberth.kube.podbuilding import launcher
+from tests.support.builders import GIB
+from tests.support.virtualcluster import INSTALLED_FLAGS, REPORT_SECONDS, VirtualCluster, now_s, slower_polls
+from tests.support.virtualtime import run_in_virtual_time
+from tests.support.worlds import mebibytes
+
+_FIRST_CPU_SAMPLE_SECONDS = 10
+_CLAIMABLE_AFTER_SECONDS = 2
+_STEP_SECONDS = 4
+
+
+@dataclass
+class Outcome:
+    # These go by the name of a job.
+    waits: dict = field(default_factory=dict)  # inf if it never started.
+    nodes: dict = field(default_factory=dict)
+    warm: set = field(default_factory=set)
+    cold_beside_ready: set = field(default_factory=set)
+    lost: list = field(default_factory=list)
+    messages: dict = field(default_factory=dict)  # Of those that never started.
+
+    lost_warm_pods: int = 0
+    # These show the end of the run.
+    pods: list = field(default_factory=list, repr=False)
+    accounted: dict = field(default_factory=dict)  # By node.
+    measured: dict = field(default_factory=dict)
+
+    def start_of(self, job):
+        return job.at + self.waits[job.name]
+
+
+def play(world):
+    async def run():
+        errors = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+        async with asyncio.TaskGroup() as tasks:
+            outcome = await _WorldCluster(tasks, world).play()
+        assert not errors
+        return outcome
+
+    # The launcher may not be built.
+    with slower_polls(), mock.patch.object(launcher, "configmap"):
+        return run_in_virtual_time(run())
+
+
+class _WorldCluster(VirtualCluster):
+    def __init__(self, tasks, world):
+        settings = Settings(scheduler_after_seconds=world.scheduler_after)
+        super().__init__(tasks, world.seed, settings, Flags(**INSTALLED_FLAGS | world.flags))
+        self.leader.state.rng.seed(world.seed)
+        self.reports_only_totals = world.reports_only_totals
+        self.api.start_seconds = world.start_seconds
+        self.api.pod_watchers.append(self._observe_pod)
+        self._world = world
+        self._zero_s = now_s() + REPORT_SECONDS
+        self._outcome = Outcome(waits={job.name: inf for job in world.jobs})
+        self._nodes = {node.name: node for node in world.nodes}
+        self._pools = {pool.kind.namespace: pool for pool in world.pools}
+        self._jobs = {}  # By the UID of their Sandbox.
+        self._seen_pods = set()
+        self._running_since = {}  # By the UID of a Pod.
+        self._growing_until = 0
+
+    @property
+    def _time(self):
+        return now_s() - self._zero_s
+
+    def _at(self, time, action, *arguments):
+        if time < inf:
+            asyncio.get_running_loop().call_at(self._zero_s + time, action, *arguments)
+
+    async def play(self):
+        world = self._world
+        rng = Random(world.seed)
+        for node in world.nodes:
+            self._at(node.at - rng.uniform(1, REPORT_SECONDS), self._add_node, node)
+        for pool in world.pools:
+            self._at(pool.at, self.add_pool, pool.kind.namespace, pool.kind.spec, pool.ready, pool.start)
+        for index, job in enumerate(world.jobs):
+            self._at(job.at + index * 1e-4, self._submit, job)
+        for time, values in world.flag_changes.items():
+            self._at(time, lambda values: self.set_flags(**values), values)
+        for time in world.restarts:
+            self._at(time, lambda: self._tasks.create_task(self.restart()))
+
+        deadline = max((job.at for job in world.jobs), default=0) + world.patience
+        while self._time < world.min_seconds or (self._time < deadline and not self._is_at_rest()):
+            may_grow = self._time < self._growing_until
+            await asyncio.sleep(_STEP_SECONDS)
+            if may_grow:
+                for node in world.nodes:
+                    self._evict_from(node)
+        self.stop()
+        assert self.leader.sandboxes.queue.failures == self.leader.pools.queue.failures == 0
+        return self._final_outcome()
+
+    def _is_at_rest(self):
+        return inf not in self._outcome.waits.values() and self._time > self._growing_until
+
+    def _final_outcome(self):
+        outcome = self._outcome
+        state = self.leader.state
+        outcome.pods = [pod for pod in self.api.pods.values() if pod.attempt_id]
+        for job in self._jobs.values():
+            if outcome.waits[job.name] == inf:
+                outcome.messages[job.name] = self.message_of(job.kind.namespace, job.name)
+        for node in state.fleet.nodes.values():
+            forecasts = [node.usage.forecast(resource, now_s()) for resource in RESOURCES]
+            outcome.measured[node.facts.name] = Resources(*(each.background + each.measured for each in forecasts))
+            outcome.accounted[node.facts.name] = node.account.accounted(state.flags.parameters.mode, now_s())
+        return outcome
+
+    def _add_node(self, node):
+        name = node.name
+        self.background[name] = Resources(node.foreign_cpu, int(node.foreign_memory * GIB))
+        self.api.failing_starts[name] = node.failing_starts
+        self.add_node(name, f"{node.cpu}m", mebibytes(node.memory))
+        if node.reports_until <= node.at:
+            self.reporters[name].cancel()
+        self._at(node.reports_until, self.reporters[name].cancel)
+        if node.is_cordoned:
+            self.api.store(node_path(name), self.api.objects[node_path(name)] | {"spec": {"unschedulable": True}})
+        if node.is_declared:  # This Pod stays Pending, as its usage is part of the background already.
+            requests = {"cpu": f"{node.foreign_cpu}m", "memory": mebibytes(node.foreign_memory)}
+            spec = {"nodeName": name, "containers": [{"name": "main", "resources": {"requests": requests}}]}
+            pod = {"metadata": {"name": name, "namespace": "other"}, "spec": spec, "status": {"phase": "Pending"}}
+            self.api.store(pod_path("other", name), pod)
+
+    def _submit(self, job):
+        spec = job.kind.spec
+        if job.preferred_node:
+            spec["placement"] = {"preferredNode": job.preferred_node}
+        self._jobs[self.submit(job.kind.namespace, job.name, spec)] = job
+
+    def _observe_pod(self, pod):
+        job = self._jobs.get(pod.owner_uid)
+        if job is not None and pod.uid not in self._seen_pods and self._has_free_warm_pod(pod.node_name, job.kind):
+            self._outcome.cold_beside_ready.add(job.name)
+        self._seen_pods.add(pod.uid)
+        if pod.phase != "Running":
+            return
+        self._running_since.setdefault(pod.uid, self._time)
+        kind = self._pools[pod.namespace].kind if job is None else job.kind
+        self._growing_until = max(self._growing_until, self._time + kind.ramp + _STEP_SECONDS)
+        if job is not None and self._outcome.waits[job.name] == inf:
+            self._outcome.waits[job.name] = self._time - job.at
+            self._outcome.nodes[job.name] = pod.node_name
+            if pod.claimed:
+                self._outcome.warm.add(job.name)
+            self._at(self._time + job.life, self.delete, kind.namespace, job.name)
+
+    def _has_free_warm_pod(self, node_name, kind):
+        warm = self.leader.state.warm
+        matching = [pod for pod in self.pods_on(node_name) if pod.warm and self._pools[pod.namespace].kind == kind]
+        free = [pod for pod in matching if not warm.is_held(pod.uid) and pod.uid not in warm.discarded]
+        return any(self._age_of(pod) > _CLAIMABLE_AFTER_SECONDS for pod in free)
+
+    def _age_of(self, pod):
+        return self._time - self._running_since.get(pod.uid, inf)
+
+    def _has_cpu_sample(self, pod):
+        return self._age_of(pod) > _FIRST_CPU_SAMPLE_SECONDS
+
+    def _usage_of(self, pod):
+        share = 0
+        if pod.warm or pod.claimed:
+            pool = self._pools[pod.namespace]
+            kind = pool.kind
+            share = pool.share * min(1, self._age_of(pod) / kind.ramp)
+        if not pod.warm:
+            job = self._jobs[pod.owner_uid]
+            kind = job.kind
+            worked_seconds = self._time - self._outcome.start_of(job)
+            share = max(share, min(1, worked_seconds / kind.ramp))
+        cpu = min(kind.uses_cpu, self._nodes[pod.node_name].cpu)
+        return Resources(int(share * cpu), int(share * kind.uses * GIB))
+
+    def _evict_from(self, node):
+        """Like a kubelet, take the Pod that is furthest above its request. Foreign load is never taken."""
+        running = [pod for pod in self.pods_on(node.name) if pod.phase == "Running"]
+        used = {pod.uid: self._usage_of(pod).memory_bytes for pod in running}
+        running.sort(key=lambda pod: used[pod.uid] - pod.requests.memory_bytes)
+        while sum(used.values()) > (node.memory - node.foreign_memory) * GIB:
+            victim = running.pop()
+            del used[victim.uid]
+            if victim.warm:
+                self._outcome.lost_warm_pods += 1
+            else:
+                name = self._jobs[victim.owner_uid].name
+                self._outcome.lost.append(name)
+                self.delete(victim.namespace, name)
+            self.api.remove(pod_path(victim.namespace, victim.name))

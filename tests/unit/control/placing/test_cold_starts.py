@@ -1,0 +1,72 @@
+"""Tests when a Sandbox beside a pool records its cold start, which keeps another leader from claiming for it."""
+
+import asyncio
+
+import pytest
+
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import sandbox_path
+from tests.support.virtualcluster import a_spec, virtual_cluster
+from tests.support.virtualtime import in_virtual_time
+
+HALF_A_NODE = a_spec(memory="8Gi")
+
+
+def cold_attempt(cluster, name):
+    status = cluster.api.objects[sandbox_path("team", name)].get("status", {})
+    return status.get("placement", {}).get("coldAttempt")
+
+
+async def add_empty_pool(cluster):
+    cluster.add_node("a")
+    cluster.add_pool("team", HALF_A_NODE, ready=0)
+    await asyncio.sleep(1)
+
+
+@pytest.mark.parametrize(("spec", "expected"), [(HALF_A_NODE, 1), (a_spec(), None)])
+@in_virtual_time
+async def test_cold_start_is_recorded_before_the_create_only_if_the_pool_matches(spec, expected):
+    async with virtual_cluster() as cluster:
+        await add_empty_pool(cluster)
+        recorded = []
+        cluster.api.pod_watchers.append(lambda pod: recorded.append(cold_attempt(cluster, pod.name)))
+
+        cluster.submit("team", "box", spec)
+        await asyncio.sleep(1)
+
+        assert recorded[0] == expected
+
+
+@in_virtual_time
+async def test_those_of_a_burst_that_must_wait_record_no_cold_start_and_count_as_no_miss():
+    async with virtual_cluster() as cluster:
+        await add_empty_pool(cluster)
+        names = {f"box-{number}" for number in range(10)}
+
+        for name in names:
+            cluster.submit("team", name, HALF_A_NODE)
+        await asyncio.sleep(5)
+
+        assert [cold_attempt(cluster, name) for name in names - cluster.running()] == [None] * 8
+        registry = cluster.leader.state.metrics.registry
+        assert registry.get_sample_value("sandberth_pool_misses_total", {"reason": "NoReadyPod"}) == 2
+
+
+@pytest.mark.parametrize("error", [ApiError(409, "Conflict", "it has changed"), ApiError(504, "Timeout", "no answer")])
+@in_virtual_time
+async def test_no_pod_is_created_and_no_room_held_while_the_record_fails(error):
+    async def fail(*_):
+        raise error
+
+    async with virtual_cluster() as cluster:
+        await add_empty_pool(cluster)
+        cluster.api.put_sandbox_status = fail
+
+        cluster.submit("team", "box", HALF_A_NODE)
+        await asyncio.sleep(5)
+
+        assert not cluster.api.pods
+        assert not cluster.leader.state.fleet.by_name("a").account.allocations
+        del cluster.api.put_sandbox_status
+        await asyncio.sleep(30)
+        assert cluster.running() == {"box"}
