@@ -81,15 +81,19 @@ class Schedule:
                 self._slow_ticks.begin("slow", "A tick takes longer than the interval; ticks are skipped.")
             else:
                 self._slow_ticks.end()
-            await self._wait(start + following * self._slot_seconds)
+            await self._report_new_nodes_until(start + following * self._slot_seconds, tick)
             if self._is_triggered:
                 return
-            if self._has_new_nodes:
-                self._has_new_nodes = False
-                await tick(frozenset())
-                continue
+            self._has_new_nodes = False  # Every tick includes them.
             await tick(frozenset(number % self.slots for number in range(index + 1, following + 1)))
             index = following
+
+    async def _report_new_nodes_until(self, deadline: float, tick: Tick) -> None:
+        await self._wait(deadline)
+        while self._has_new_nodes and not self._is_triggered and self._clock() < deadline:
+            self._has_new_nodes = False
+            await tick(frozenset())
+            await self._wait(deadline)
 
     async def _wait(self, deadline: float) -> None:
         """Wait until the deadline, or until `trigger` or `wake` is called."""

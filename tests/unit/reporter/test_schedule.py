@@ -7,6 +7,7 @@ from typing import Any
 
 from sandberth.reporter.schedule import Schedule, slot_of
 from sandberth.reporter.settings import ReportPhase
+from tests.support.virtualtime import in_virtual_time
 
 DEADLINE_SECONDS = 60.0
 # LONG_SECONDS is a report interval longer than any test, so the test must trigger every report after the first.
@@ -158,3 +159,18 @@ def test_reports_are_spread_over_the_interval_only_if_staggering_is_on_and_never
     assert Schedule(20).slots == 1
     assert Schedule(20, ReportPhase.STAGGERED).slots == 100
     assert Schedule(0.1, ReportPhase.STAGGERED).slots == 1
+
+
+@in_virtual_time
+async def test_new_nodes_delay_the_round_of_the_others_by_at_most_one_report():
+    schedule = Schedule(20, clock=asyncio.get_running_loop().time)
+
+    async def report_while_another_node_appears(_):
+        schedule.wake()
+        await asyncio.sleep(0.3)
+
+    ticks = Ticks(report_while_another_node_appears)
+    await while_running(schedule, ticks, asyncio.sleep(50))
+
+    rounds = [round(time) for time, slots in zip(ticks.times, ticks.slots, strict=True) if slots]
+    assert rounds == [20, 40]
