@@ -20,7 +20,11 @@ NODE = {"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "
         ({"podPidsLimit": 100}, 1, [("ok", "")]),
         ({"podPidsLimit": 100, "singleProcessOOMKill": True}, 2, [("ok", "")]),
         (LIMITED | {"evictionHard": {"memory.available": "0%"}}, 1, [("ok", "")]),
-        (LIMITED | {"evictionHard": {"memory.available": "100Mi"}, "kubeReserved": {}}, 1, [("ok", "")] * 2),
+        (
+            LIMITED | {"evictionHard": {"memory.available": "100Mi"}, "kubeReserved": {}},
+            1,
+            [("warning", "systemReserved"), ("ok", "")],
+        ),
         (LIMITED | {"evictionSoft": {"memory.available": "0.5%"}}, 1, [("ok", "")] * 2),
         (LIMITED | {"kubeReserved": {"cpu": "1", "memory": "0"}}, 1, [("warning", "systemReserved")]),
         (LIMITED | {"enforceNodeAllocatable": ["none"]}, 1, [("warning", "systemReserved")]),

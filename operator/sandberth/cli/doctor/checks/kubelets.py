@@ -37,6 +37,10 @@ _UNPROTECTED = _risk(
     "overcommitted Sandboxes can take the system's memory, as there is neither an eviction threshold nor a reservation",
     "memory under kubeReserved or systemReserved",
 )
+_UNRESERVED = _risk(
+    "the memory ceiling takes the system's memory for free, as none is reserved",
+    "memory under kubeReserved or systemReserved",
+)
 _EVICTS = _Remark(
     Severity.OK, "a whole Sandbox is evicted if overcommitted memory runs short; docs/nodes.md has an alternative"
 )
@@ -67,7 +71,7 @@ async def check_kubelets(
     count = min(len(ready), _MAX_NODES)
     asked = [ready[index * len(ready) // count] for index in range(count)]
     answers = dict(zip(asked, await asyncio.gather(*(_remarks_on(client, name) for name in asked)), strict=True))
-    findings = _findings(answers, _KILLS_ALL, _UNLIMITED_PIDS, _UNPROTECTED)
+    findings = _findings(answers, _KILLS_ALL, _UNLIMITED_PIDS, _UNPROTECTED, _UNRESERVED)
     findings += _skipped({name: found for name, found in answers.items() if isinstance(found, _Unreadable)})
     if not findings:
         checked = f"{len(asked)} of {counted(len(ready), 'node')}"
@@ -125,12 +129,13 @@ async def _remarks_on(client: Client, node: str) -> set[_Remark] | _Unreadable:
 
 def _memory_remarks(config: Mapping[str, Any]) -> set[_Remark]:
     thresholds = [(config.get(key) or {}).get("memory.available") for key in ("evictionHard", "evictionSoft")]
+    reservations = [(config.get(key) or {}).get("memory") for key in ("kubeReserved", "systemReserved")]
+    has_reservation = any(map(_is_above_zero, reservations))
     # The kubelet takes 100% for off too.
     if any(_is_above_zero(each) and each != "100%" for each in thresholds):
-        return {_EVICTS}
-    reservations = [(config.get(key) or {}).get("memory") for key in ("kubeReserved", "systemReserved")]
+        return {_EVICTS} if has_reservation else {_EVICTS, _UNRESERVED}
     limits_pods = "pods" in config.get("enforceNodeAllocatable", ["pods"])
-    return set() if limits_pods and any(map(_is_above_zero, reservations)) else {_UNPROTECTED}
+    return set() if limits_pods and has_reservation else {_UNPROTECTED}
 
 
 def _is_above_zero(amount: str | None) -> bool:
