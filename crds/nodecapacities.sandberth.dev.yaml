@@ -133,6 +133,17 @@ spec:
                     type: object
                     maxProperties: 2000
                     additionalProperties: {type: integer, format: int64, minimum: 0}
+                  podCpu:
+                    description: CPU usage of each other Pod with a non-default scheduler in millicores, by UID; absent if unknown.
+                    type: object
+                    maxProperties: 2000
+                    additionalProperties: {type: integer, format: int64, minimum: 0}
+                  podMemory:
+                    description: Memory usage of each other Pod with a non-default scheduler in bytes, by UID; absent if unknown.
+                    type: object
+                    maxProperties: 2000
+                    additionalProperties: {type: integer, format: int64, minimum: 0}
+                  systemCpu: {description: CPU usage outside all Pods in millicores; absent if unknown., type: integer, format: int64, minimum: 0}
               view:
                 description: The operator's accounting for the node. Written only by the operator.
                 type: object

@@ -19,6 +19,7 @@ from sandberth.core.placement.lastresorts import LAST_RESORTS
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.request import Offer
 from sandberth.core.placement.sampling import Sampler
+from tests.support import extender
 from tests.support.builders import (
     GIB,
     NOW_S,
@@ -34,6 +35,7 @@ from tests.support.placing import place
 
 SEED_COUNT = int(os.environ.get("SANDBERTH_HERDS", "30"))
 SEEDS = [pytest.param(seed, marks=[] if seed % 5 == 0 else [pytest.mark.slow]) for seed in range(SEED_COUNT)]
+IMAGE = "registry.example/app:1"
 IMAGE_BYTES = 12 * 10**8
 
 
@@ -76,7 +78,7 @@ class Case:
         )
         sandbox = some_requirements(rng.choice([250, 1_000]), GIB // 8, divides_cpu=True)
         requests = replace(sandbox.requests, memory_burst_bytes=self.memory_bytes - GIB // 8)
-        self.sandbox = replace(sandbox, requests=requests, images=("app",), warm=rng.random() < 0.1)
+        self.sandbox = replace(sandbox, requests=requests, images=(IMAGE,), warm=rng.random() < 0.1)
         self.background_cpu = rng.choice([0, 400]) * self.cpus
         self.are_settled = rng.random() < 0.5
         self.has_figures = rng.random() < 0.5
@@ -105,7 +107,7 @@ class Case:
             images = [f"other-{number}" for number in range(situations[name].other_images)]
             fleet.images.add_pod(ImageUse(name, tuple(images), Presence.PRESENT))
             if name in have_the_image:
-                images.append("app")
+                images.append(IMAGE)
             fleet.images.set_listed(name, dict.fromkeys(images, IMAGE_BYTES))
             self._run_and_report(fleet, name, situations[name])
         return fleet
@@ -131,11 +133,24 @@ class Case:
     def burst(self, fleet, count):
         """Place Sandboxes, and yield after each how many its node has got."""
         got = Counter()
-        is_offered = self.rng.random() < 0.2  # As for a claim on a pool, or for the extender.
+        is_offered = self.rng.random() < 0.2  # As for a claim on a pool.
         offer = Offer(dict.fromkeys(self.names), bool) if is_offered else None
         how = {"parameters": self.parameters, "rng": self.rng, "now_s": NOW_S, "offer": offer}
         for number in range(count):
             node = place(fleet, f"new-{number}", self.sandbox, **how).chosen.node
+            got[node] += 1
+            yield got[node]
+
+    def burst_of_pods(self, fleet, count):
+        """Do the same with plain Pods, which the extender scores."""
+        got = Counter()
+        scorer = extender.Extender(fleet, best_of_k_sample_size=self.parameters.sample_size or "all")
+        size = self.sandbox.nominal
+        requests = {"cpu": f"{size.cpu_millicores}m", "memory": str(size.memory_bytes)}
+        resources = {"requests": requests, "limits": {"memory": str(self.memory_bytes)}}
+        containers = [{"name": "main", "image": IMAGE, "resources": resources}]
+        for number in range(count):
+            (node,) = scorer.ask(extender.a_pod(f"new-{number}", containers=containers), self.names)
             got[node] += 1
             yield got[node]
 
@@ -158,29 +173,32 @@ def forced_rules(case, monkeypatch, *, shared_by_most):
     return case.fleet(dict.fromkeys(case.names, Situation()))
 
 
+@pytest.mark.parametrize("burst", [Case.burst, Case.burst_of_pods])
 @pytest.mark.parametrize("arrange", [real_situations, forced_rules])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_node_is_ever_a_quarter_of_its_capacity_above_the_average(arrange, seed, monkeypatch):
+def test_no_node_is_ever_a_quarter_of_its_capacity_above_the_average(burst, arrange, seed, monkeypatch):
     case = Case(seed)
     fleet = arrange(case, monkeypatch, shared_by_most=False)
     node_count = len(case.names)
     count = min(1_000, node_count * (case.capacity - case.running))
 
-    for placed, on_its_node in enumerate(case.burst(fleet, count), start=1):
+    for placed, on_its_node in enumerate(burst(case, fleet, count), start=1):
         assert on_its_node - placed / node_count <= case.capacity / 4
 
 
+@pytest.mark.parametrize("burst", [Case.burst, Case.burst_of_pods])
 @pytest.mark.parametrize("arrange", [real_situations, forced_rules])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_node_gets_over_25_of_a_burst_of_ten_per_node_if_most_share_a_guess(arrange, seed, monkeypatch):
+def test_no_node_gets_over_25_of_a_burst_of_ten_per_node_if_most_share_a_guess(burst, arrange, seed, monkeypatch):
     case = Case(f"most {seed}")
     fleet = arrange(case, monkeypatch, shared_by_most=True)
 
-    assert max(case.burst(fleet, 10 * len(case.names))) <= 25
+    assert max(burst(case, fleet, 10 * len(case.names))) <= 25
 
 
 @pytest.mark.slow
-def test_two_good_nodes_among_100_huge_ones_get_at_most_25_although_one_also_has_the_image():
+@pytest.mark.parametrize("burst", [Case.burst, Case.burst_of_pods])
+def test_two_good_nodes_among_100_huge_ones_get_at_most_25_although_one_also_has_the_image(burst):
     case = Case(0)
     case.names = [f"n{number}" for number in range(100)]
     case.cpus = 1024
@@ -188,9 +206,9 @@ def test_two_good_nodes_among_100_huge_ones_get_at_most_25_although_one_also_has
     bad = Situation(report_age_seconds=240, lacks_memory_bytes=1)
     fleet = case.fleet(dict.fromkeys(case.names, bad) | dict.fromkeys(["n0", "n1"], Situation()))
     for name in case.names:
-        fleet.images.set_listed(name, {"app": IMAGE_BYTES} if name == "n0" else {})
+        fleet.images.set_listed(name, {IMAGE: IMAGE_BYTES} if name == "n0" else {})
 
-    assert max(case.burst(fleet, 1_000)) <= 25
+    assert max(burst(case, fleet, 1_000)) <= 25
 
 
 def test_only_four_rules_may_override_the_score():

@@ -220,6 +220,9 @@ def saturate_busy_node(objects):
         "used": {"cpu": "190"},
         "sandboxCpu": dict.fromkeys(attempts, 95_000),
         "sandboxMemory": dict.fromkeys(attempts, 2**25),
+        "podCpu": {"uid-of-an-ended-pod": 1},
+        "podMemory": {"uid-of-an-ended-pod": 2**20},
+        "systemCpu": 50,
     }
     objects.patch("NodeCapacity", BUSY_NODE, {"status": {"report": changes}}, status=True)
     wait_for(lambda: condition(_status(objects, BUSY_NODE), "CpuSaturated"), 40, f"{BUSY_NODE} is saturated")

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Container
 from dataclasses import replace
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
@@ -25,7 +25,7 @@ from sandberth.reporter.probes import exposition
 from sandberth.reporter.problemlog import ProblemLog
 from sandberth.reporter.schedule import Schedule
 from sandberth.reporter.settings import KubeletSettings, UsageSource
-from sandberth.reporter.snapshot import NodeSnapshot, report_body, take_snapshot, usage_by_attempt
+from sandberth.reporter.snapshot import NodeSnapshot, report_body, take_snapshot, usage_by_attempt, usage_of_plain_pods
 from sandberth.reporter.writing import ReportApi, WriteOutcome, Writer
 
 LOG = logging.getLogger(__name__)
@@ -70,6 +70,7 @@ class KubeletReporter:
         self._pods = 0
         # The Pods that were counted when the reporter last added up the node's allocated resources.
         self._counted: tuple[PodFacts, ...] = ()
+        self._unlisted: set[str] = set()  # The UIDs of those of them that the kubelet no longer lists.
         self._failures = 0  # The number of attempts to report that have failed in a row.
         self._retry: asyncio.TimerHandle | None = None
         self._ticked_at = clock()
@@ -133,12 +134,9 @@ class KubeletReporter:
         allocatable = self.settings.allocatable
         interval_seconds = self.settings.interval_seconds
         report = report_body(snapshot, capacity.node_uid or "", allocatable, used, interval_seconds=interval_seconds)
-        # The sample is seconds old, so it may include Pods that have ended or vanished since.
-        sampled_pods = (*earlier_pods, *pods)
-        if usage is not None and usage.pod_cpu:
-            report["sandboxCpu"] = usage_by_attempt(sampled_pods, usage.pod_cpu)
-        if usage is not None and usage.pod_memory:
-            report["sandboxMemory"] = usage_by_attempt(sampled_pods, usage.pod_memory)
+        if usage is not None:
+            # The sample is seconds old, so it may include Pods that have ended or vanished since.
+            report |= _usage_fields(usage, (*earlier_pods, *pods), self._unlisted)
         outcome = await self.writer.write(capacity, lambda: report)
         if outcome is WriteOutcome.WRITTEN:
             self._seen = capacity
@@ -178,7 +176,9 @@ class KubeletReporter:
     async def _snapshot(self) -> tuple[tuple[PodFacts, ...], NodeSnapshot]:
         """Return the node's Pods and their allocations. A partly unreadable list is marked incomplete."""
         pods, unreadable = await self._kubelet.pods()
-        pods += await self._left_running({pod.uid for pod in pods})
+        unlisted = await self._left_running({pod.uid for pod in pods})
+        self._unlisted = {pod.uid for pod in unlisted}
+        pods += unlisted
         self._counted = tuple(pod for pod in pods if not pod.terminal)
         snapshot = take_snapshot(pods)
         if not unreadable:
@@ -218,6 +218,19 @@ class KubeletReporter:
         if self._retry is not None:
             self._retry.cancel()
             self._retry = None
+
+
+def _usage_fields(usage: KubeletUsage, pods: tuple[PodFacts, ...], unlisted: Container[str]) -> dict[str, Any]:
+    # The operator takes a force-deleted plain Pod for ended, so its usage must stay part of the background.
+    listed = [pod for pod in pods if pod.uid not in unlisted]
+    fields: dict[str, Any] = {"systemCpu": usage.system_cpu}
+    if usage.pod_cpu:
+        fields["sandboxCpu"] = usage_by_attempt(pods, usage.pod_cpu)
+        fields["podCpu"] = usage_of_plain_pods(listed, usage.pod_cpu)
+    if usage.pod_memory:
+        fields["sandboxMemory"] = usage_by_attempt(pods, usage.pod_memory)
+        fields["podMemory"] = usage_of_plain_pods(listed, usage.pod_memory)
+    return {name: value for name, value in fields.items() if value is not None}
 
 
 def _cause(error: Exception) -> str:

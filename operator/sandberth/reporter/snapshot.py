@@ -84,6 +84,16 @@ def usage_by_attempt(pods: Iterable[PodFacts], by_pod: Mapping[str, int]) -> dic
     return figures
 
 
+def usage_of_plain_pods(pods: Iterable[PodFacts], by_pod: Mapping[str, int]) -> dict[str, int] | None:
+    """Return the usage of the other Pods that the extender may have scored by UID, or None if there are none."""
+    latest = {pod.uid: pod for pod in pods}
+    uids = [uid for uid, pod in latest.items() if pod.has_custom_scheduler and not pod.attempt_id]
+    if not uids:
+        return None
+    measured = [uid for uid in uids if uid in by_pod]
+    return {uid: by_pod[uid] for uid in measured[:MAX_REPORTED_SANDBOXES]}
+
+
 def report_body(
     snapshot: NodeSnapshot, node_uid: str, allocatable: Resources, used: Resources | None, *, interval_seconds: float
 ) -> dict[str, Any]:

@@ -29,7 +29,7 @@ Send = Callable[[str, str, Any, str], Awaitable[bytes]]
 _ATTEMPTS = 5
 _SILENT_INTERVALS = 10
 # The reporter sends null for these report fields if they have no value, or a merge patch would keep their old values.
-_OPTIONAL = ("capacity", "used", "sandboxCpu", "sandboxMemory")
+_OPTIONAL = ("capacity", "used", "sandboxCpu", "sandboxMemory", "podCpu", "podMemory", "systemCpu")
 
 
 class ReportApi:

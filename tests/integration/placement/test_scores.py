@@ -18,7 +18,7 @@ import pytest
 import yaml
 
 from sandberth.kube import names
-from sandberth.kube.podbuilding.template import DEFAULT_SCHEDULER
+from sandberth.kube.names import DEFAULT_SCHEDULER
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.places import cache_directory

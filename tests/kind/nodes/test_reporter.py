@@ -7,11 +7,18 @@ from typing import Any
 
 import pytest
 
+from sandberth.control.cache import accounting
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.eventhandlers import EventHandlers
+from sandberth.control.settings import Settings
+from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.quantity import cpu_millicores, whole_bytes
+from sandberth.core.usage.profiles import CPU
 from sandberth.kube import names
 from sandberth.kube.resources.nodecapacity import StoredReport
+from sandberth.kube.resources.poddecoding import convert_pod
 from tests.kind.driver import BUSY_LOOP, IMAGE, SLEEPING, ClusterDriver, Object, a_sandbox
-from tests.kind.resources import TOLERANT, a_container, a_templated_sandbox
+from tests.kind.resources import TOLERANT, a_container, a_pod, a_templated_sandbox
 
 SELECTOR = "app.kubernetes.io/name=sandberth-reporter"
 INTERVAL_SECONDS = 20.0
@@ -262,6 +269,39 @@ def test_node_report_shows_the_cpu_usage_of_a_busy_sandbox_within_two_intervals(
         "a report of the Sandbox's own usage",
         2 * INTERVAL_SECONDS,
     )
+
+
+@pytest.mark.alone
+def test_busy_pod_of_the_optional_scheduler_has_its_own_usage_and_stops_counting_when_it_ends(cluster, namespace):
+    node = cluster.workers[0]
+    container = a_container() | {"command": list(BUSY_LOOP), "resources": {"limits": {"cpu": "600m"}}}
+    pod = a_pod("burner", node, container, schedulerName=names.SCHEDULER_NAME, terminationGracePeriodSeconds=1)
+    cluster.apply(pod, namespace)
+    uid = cluster.get("Pod", "burner", namespace)["metadata"]["uid"]
+
+    def report_with_its_usage():
+        report = report_now(cluster, node)
+        return report if (report.pod_cpu or {}).get(uid, 0) >= 200 and used_millicores(report) >= 400 else None
+
+    report = cluster.wait(report_with_its_usage, "a report of the Pod's own usage", 4 * INTERVAL_SECONDS)
+    assert report.pod_memory[uid] > 0
+    assert report.system_cpu is not None
+    assert uid not in report.sandbox_cpu
+
+    # The operator publishes no forecast, so its code gets the real Pod and report here.
+    state = State(Settings(), None, Metrics())
+    EventHandlers(state).connect()
+    state.stores.observe_node(cluster.get("Node", node))
+    running = convert_pod(cluster.get("Pod", "burner", namespace))
+    state.stores.pods.observe(running)
+    state.fleet.accept_report(accounting.report_of(node, report), state.now_s())
+    usage = state.fleet.by_name(node).usage
+    before = usage.forecast(CPU, state.now_s())
+    cluster.kubectl("delete", "pod", "burner", "--namespace", namespace)
+    state.stores.pods.observe(running, deleted=True)
+
+    assert usage.forecast(CPU, state.now_s()).measured <= before.measured - 150
+    cluster.wait(lambda: uid not in (report_now(cluster, node).pod_cpu or {}), "a report without the Pod")
 
 
 # --- The reporter's permissions ---

@@ -43,7 +43,8 @@ def verify_sums(ledger: Ledger) -> None:
 
 
 def _verify_usage(ledger: Ledger, usage: ClusterUsage) -> None:
-    assert usage._pods.keys() == set(ledger._attempts.values()), "the forecast and the ledger know different Pods"
+    placed = {each for each in (*ledger._attempts.values(), *ledger._pods.values()) if each.is_placed}
+    assert usage._pods.keys() == placed, "the forecast and the ledger know different Pods"
     for account in ledger.accounts():
         running = usage._nodes[account.node_name]
         fresh = running.copy_without_pods(account)

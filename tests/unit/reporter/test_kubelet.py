@@ -339,3 +339,11 @@ def test_pod_has_a_cpu_figure_only_once_the_kubelet_has_a_rate(nanocores, sample
     summary["pods"][0]["cpu"] = {"time": f"2026-11-30T{sampled_at}", "usageNanoCores": nanocores}
 
     assert read_usage(encoded(summary)).pod_cpu.get("uid-pod-0") == millicores
+
+
+@pytest.mark.parametrize(("of_pods", "expected"), [(700_000_000, 300), (1_100_000_000, 0), (None, None)])
+def test_system_cpu_is_what_the_node_uses_beyond_its_pods(of_pods, expected):
+    summary = a_summary(1_000_000_000)
+    summary["node"]["systemContainers"] = [{"name": "pods", "cpu": {"usageNanoCores": of_pods}}]
+
+    assert read_usage(json.dumps(summary).encode()).system_cpu == expected

@@ -164,6 +164,40 @@ async def test_report_has_the_usage_of_each_sandbox_also_if_its_pod_has_just_van
         assert harness.server.report["sandboxMemory"] == {"box-uid.1": 5 * MIB}
 
 
+@pytest.mark.parametrize(("still_runs", "expected"), [(False, {"plain": 500}), (True, None)])
+async def test_usage_of_a_vanished_plain_pod_is_set_apart_only_if_it_has_stopped(still_runs, expected):
+    harness = Harness()
+    harness.kubelet.held = (a_pod(uid="plain", attempt_id=None, owner_uid=None, has_custom_scheduler=True),)
+    harness.kubelet.pod_cpu = {"plain": 500}
+    await harness.tick()
+    harness.kubelet.held = ()
+    harness.kubelet.runs = {"plain"} if still_runs else set()
+
+    await harness.tick()
+
+    assert harness.server.report.get("podCpu") == expected
+
+
+async def test_plain_pods_have_their_own_bounded_fields_and_displace_no_sandbox():
+    harness = Harness()
+    plain = [
+        a_pod(uid=f"plain-{number}", attempt_id=None, owner_uid=None, has_custom_scheduler=True)
+        for number in range(2001)
+    ]
+    harness.kubelet.held = (
+        a_pod(uid="other", attempt_id=None, owner_uid=None),
+        *plain,
+        a_pod(has_custom_scheduler=True),
+    )
+    harness.kubelet.pod_cpu = harness.kubelet.pod_memory = {pod.uid: 7 for pod in harness.kubelet.held}
+
+    await harness.tick()
+
+    report = harness.server.report
+    assert report["sandboxCpu"] == report["sandboxMemory"] == {"box-uid.1": 7}
+    assert report["podCpu"] == report["podMemory"] == {pod.uid: 7 for pod in plain[:2000]}
+
+
 async def test_reporter_keeps_counting_running_pods_that_a_restarted_kubelet_does_not_list_yet() -> None:
     harness = Harness()
     harness.kubelet.held = tuple(a_pod(uid=uid, attempt_id=None, owner_uid=None) for uid in ("reporter", "younger"))

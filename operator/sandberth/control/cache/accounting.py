@@ -30,7 +30,7 @@ def allocation_of(pod: PodFacts, *, is_old: bool = False) -> PodAllocation:
         # has lost its attempt ID label. Any other Pod counts with its resource requests.
         nominal=pod.nominal,
         requests=pod.requests,
-        starting=pod.attempt_id is not None and pod.phase == "Pending",
+        starting=pod.phase == "Pending",
         by_extender=pod.by_extender,
         is_old=is_old,
         namespace=pod.namespace,
@@ -78,6 +78,8 @@ def report_of(history: str, report: StoredReport) -> Report:
         if attempt_id in sandboxes:
             raise ValueError(f"status.report.sandboxes[{index}]: {attempt_id} is listed twice")
         sandboxes[attempt_id] = Resources(cpu, memory)
+    # A reporter's first report is merged into the last one, and an older reporter does not clear the newer fields.
+    may_have_leftovers = report.sequence == 1 and report.epoch > 1
     return Report(
         history=history,
         epoch=report.epoch,
@@ -90,6 +92,10 @@ def report_of(history: str, report: StoredReport) -> Report:
         sandboxes=sandboxes,
         sandbox_cpu=report.sandbox_cpu,
         sandbox_memory=report.sandbox_memory,
+        pod_cpu=None if may_have_leftovers else report.pod_cpu,
+        pod_memory=None if may_have_leftovers else report.pod_memory,
+        system_cpu=report.system_cpu,
+        pods=report.pods,
     )
 
 

@@ -22,6 +22,8 @@ _MAX_STALE_NAMES = 20
 _SCORING_FLAGS = (
     "best-of-k-sample-size",
     "best-of-k-max-overcommit",
+    "best-of-k-projected-usage",
+    "best-of-k-memory-score",
     "best-of-k-image-locality",
     "best-of-k-target-load",
 )

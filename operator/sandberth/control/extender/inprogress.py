@@ -29,7 +29,9 @@ class InProgress:
             oldest_uid = next(iter(self._versions))
             self.remove(oldest_uid)
         self._versions[pod.uid] = pod.resource_version
-        self._state.ledger.reserve(_attempt_id(pod.uid), node_uid, pod.nominal, pod.requests, pod.namespace)
+        self._state.ledger.reserve(
+            _attempt_id(pod.uid), node_uid, pod.nominal, pod.requests, pod.namespace, is_plain=not pod.attempt_id
+        )
 
     def remove(self, uid: str) -> None:
         if self._versions.pop(uid, None) is not None:

@@ -24,7 +24,8 @@ from sandberth.core.placement.request import Offer
 from sandberth.core.placement.request import Request as PlacementRequest
 from sandberth.core.placement.sampling import Sampler
 from sandberth.core.resources import Resources
-from sandberth.kube.podbuilding.template import DEFAULT_SCHEDULER, preferences
+from sandberth.kube.names import DEFAULT_SCHEDULER
+from sandberth.kube.podbuilding.template import preferences
 from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.poddecoding import pod_facts
 from sandberth.kube.resources.podmodel import Pod
@@ -49,17 +50,15 @@ class Scorer:
         self.handle_flags_change()
 
     def handle_flags_change(self) -> None:
-        """Apply the flags for sample size, overcommitment, images and target load. The other parameters are fixed."""
+        """Apply the flags. The mode is fixed, because only the creator of a Pod can count it optimistically."""
+        parameters = self._state.flags.parameters
         self.parameters = replace(
-            self._state.flags.parameters,
+            parameters,
             mode=AccountingMode.RECONCILED,
             alpha_percent=self._settings.usage_weight_percent,
-            # The extender already counts a new Pod by its size. Adding its projected usage (an estimate of what it will
-            # use) would count the Pod twice.
-            projected_usage=False,
-            # A memory term would outweigh the CPU usage, which alone shows the Pods that use more than they request.
-            memory_score=False,
-            sampler=Sampler.UNIFORM,
+            # Without projected usage the score has no term busy, so memory would outweigh all CPU usage.
+            memory_score=parameters.memory_score and parameters.projected_usage,
+            sampler=Sampler.UNIFORM,  # An offer is always drawn like this, and the record of a decision says so.
         )
 
     def decode_pod(self, content: bytes) -> PodFacts:
@@ -80,7 +79,12 @@ class Scorer:
         state = self._state
         parameters = self.parameters
         requirements = Requirements(
-            pod.nominal, pod.requests, constraints=constraints, images=pod.images, namespace=pod.namespace
+            pod.nominal,
+            pod.requests,
+            constraints=constraints,
+            images=pod.images,
+            namespace=pod.namespace,
+            is_plain=not pod.attempt_id,
         )
         placement = PlacementRequest(state.fleet, requirements, parameters, state.rng, state.now_s())
         # If this Pod was scored before, its own reservation must not count against that node.

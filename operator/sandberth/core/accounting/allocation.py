@@ -23,6 +23,7 @@ class Reservation(NamedTuple):
     node_name: str
     nominal: Resources
     requests: Requests
+    is_plain: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -51,13 +52,18 @@ class Allocation:
     is_deleted: bool = False  # The API server has accepted this operator's request to delete the Pod.
     optimistically_removed: bool = False  # The optimistic load no longer includes the Pod, so its end changes nothing.
     warm: bool = False  # A warm Pod belongs to a pool, and no Sandbox has claimed it.
-    by_extender: bool = False  # The Pod belongs to the scheduler that asks the extender.
+    is_plain: bool = False  # The Pod belongs to the optional scheduler, and to no Sandbox or pool.
     is_old: bool = False  # It had long been running when this process first saw it.
     namespace: str = ""
 
     def set_size(self, nominal: Resources, requests: Requests) -> None:
         self.nominal = nominal
         self.requests = requests
+
+    @property
+    def is_placed(self) -> bool:
+        """Whether Sandberth chose the Pod's node."""
+        return self.attempt_id is not None or self.is_plain
 
     @property
     def sandbox_uid(self) -> str:

@@ -74,6 +74,10 @@ class LoadSums:
     memory: int = 0
     pods: int = 0
 
+    @property
+    def size(self) -> Resources:
+        return Resources(self.nominal_cpu, self.memory)
+
     def count(self, allocation: Allocation, sign: int) -> None:
         self.nominal_cpu += sign * allocation.nominal.cpu_millicores
         self.requested_cpu += sign * allocation.requests.cpu_millicores

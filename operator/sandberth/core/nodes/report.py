@@ -41,6 +41,11 @@ class Report:
     # The part of the usage that each one has, if the reporter can tell. Some may have ended since.
     sandbox_memory: Mapping[str, int] | None = None
     sandbox_cpu: Mapping[str, int] | None = None  # In millicores.
+    # The same for the other Pods of any scheduler but the default one, by UID.
+    pod_memory: Mapping[str, int] | None = None
+    pod_cpu: Mapping[str, int] | None = None
+    system_cpu: int | None = None  # What is used outside all Pods.
+    pods: int = 0
 
     @property
     def version(self) -> tuple[int, int]:

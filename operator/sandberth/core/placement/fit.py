@@ -38,10 +38,12 @@ class Requirements:
     waits_for_claim: bool = False  # The warm Pod runs no program until then (`start: OnClaim`).
     images: tuple[str, ...] = ()
     namespace: str = ""
+    is_plain: bool = False  # It is no Sandbox, but a Pod that the extender scores.
     profile: Profile = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "profile", profile_of(self.namespace, self.nominal, self.requests))
+        profile = profile_of(self.namespace, self.nominal, self.requests, is_plain=self.is_plain)
+        object.__setattr__(self, "profile", profile)
 
     @property
     def scored_cpu(self) -> int:

@@ -7,7 +7,7 @@ from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.resources import Requests
 from sandberth.core.usage.pod import PodUsage
-from sandberth.core.usage.profiles import CPU, MEMORY
+from sandberth.core.usage.profiles import CPU
 
 # Hidden load counts only above both an amount and a share, so that an ordinary system costs no whole Sandbox.
 _MIN_HIDDEN_MILLICORES = 1000
@@ -33,10 +33,8 @@ def _overcommits_memory(node: Node, added: Requests, now_s: float) -> bool:
 
 
 def hidden_memory(node: Node, now_s: float) -> int:
-    if node.usage.breakdown(MEMORY).background <= _MIN_HIDDEN_BYTES:
-        return 0  # This is the usual case, and each decision asks.
     hidden = node.usage.memory_of_others(now_s) - node.account.foreign.memory_bytes
-    is_large = hidden > max(_MIN_HIDDEN_BYTES, _MIN_HIDDEN_SHARE * node.facts.allocatable.memory_bytes)
+    is_large = hidden > _MIN_HIDDEN_BYTES and hidden > _MIN_HIDDEN_SHARE * node.facts.allocatable.memory_bytes
     return hidden if is_large else 0
 
 
@@ -45,13 +43,13 @@ def new_pod_overcommits_cpu(node: Node, requirements: Requirements, now_s: float
         pod.profile.cpu_millicores for pod in node.usage.new_warm_pods.values() if pod.may_grow(now_s)
     )
     added_limits = requirements.profile.cpu_millicores + of_new_warm_pods
-    return _overcommits_cpu(node, added_limits, other_usage=node.usage.breakdown(CPU).beside_sandboxes)
+    return _overcommits_cpu(node, added_limits, other_usage=node.usage.cpu_beside_sandboxes())
 
 
 def claim_overcommits_cpu(node: Node, requirements: Requirements, _now_s: float) -> bool:
     # The claimed Pod's limit takes the place of its usage.
     of_claimed_pod = min((pod.measured.get(CPU, 0) for pod in claimable(node, requirements)), default=0)
-    other_usage = node.usage.breakdown(CPU).beside_sandboxes - of_claimed_pod
+    other_usage = node.usage.cpu_beside_sandboxes() - of_claimed_pod
     return _overcommits_cpu(node, requirements.profile.cpu_millicores, other_usage)
 
 

@@ -31,7 +31,7 @@ class ClusterUsage:
 
     def of_pod(self, allocation: Allocation) -> PodUsage | None:
         """Return a Pod's usage, even if the Pod is only planned, or None if it is part of the background."""
-        if allocation.attempt_id is None:
+        if not allocation.is_placed:
             return None
         return self._pods.get(allocation) or PodUsage.unmeasured(allocation)
 

@@ -69,7 +69,7 @@ class _Average:
 
     @property
     def share(self) -> float:
-        return min(1.0, self.used / self.limits) if self.limits else 0.0
+        return self.used / self.limits if self.limits else 0.0
 
     def freshness(self, now_s: float) -> float:
         """Return 1 for an hour after the last sample, and then less, down to 0 when it is forgotten."""
@@ -111,6 +111,7 @@ class UsageHistory:
 
 
 _NO_HISTORY = UsageHistory()
+_Histories = dict[str, dict[SizeClass, UsageHistory]]  # By namespace.
 
 
 class LearnedUsage:
@@ -118,7 +119,8 @@ class LearnedUsage:
 
     def __init__(self, resource: Resource) -> None:
         self.resource = resource
-        self._namespaces: dict[str, dict[SizeClass, UsageHistory]] = {}
+        self._of_sandboxes: _Histories = {}
+        self._of_plain_pods: _Histories = {}
         self._cache: dict[Profile, Estimate] = {}
         self._now_s = -inf  # The time of the latest measurement.
         self.version = 0  # It grows whenever an estimate may have changed.
@@ -140,9 +142,10 @@ class LearnedUsage:
         size = self.resource.amount(profile)
         limit = self.resource.limit(profile)
         reserved = size if self.resource.is_reserved else 0
+        max_share = 1.0 if self.resource.is_capped(profile) else inf
         learned = reserved
         for average in (history.long, history.starts, history.recent):
-            beyond_reserved = average.share * limit - reserved
+            beyond_reserved = min(average.share, max_share) * limit - reserved
             learned = max(learned, reserved + round(average.freshness(self._now_s) * beyond_reserved))
         unknown_share = 1 - history.known_sandboxes(self._now_s) / MIN_SANDBOXES
         expected = learned + round(unknown_share * max(0, size - learned))
@@ -165,8 +168,11 @@ class LearnedUsage:
         if history is not _NO_HISTORY:
             history.placed_s = self._now_s
 
+    def _histories_for(self, profile: Profile) -> _Histories:
+        return self._of_plain_pods if profile.is_plain else self._of_sandboxes
+
     def _history_of(self, profile: Profile) -> UsageHistory:
-        return self._namespaces.get(profile.namespace, {}).get(profile.size_class, _NO_HISTORY)
+        return self._histories_for(profile).get(profile.namespace, {}).get(profile.size_class, _NO_HISTORY)
 
     def begin_measurement(self, node_uid: str, background_share: float, now_s: float) -> None:
         """Note a node's background, and drop the estimates, which its samples are about to change."""
@@ -186,7 +192,9 @@ class LearnedUsage:
             history = self.open_history(profile)
             limit = resource.limit(profile)
             for pod in similar:
-                used = min(pod.measured[resource], limit)
+                used = pod.measured[resource]
+                if resource.is_capped(profile):
+                    used = min(used, limit)
                 if pod.is_steady:
                     history.add_steady(pod.allocation.sandbox_uid, used, limit, now_s)
                 else:
@@ -206,9 +214,9 @@ class LearnedUsage:
         history = self._history_of(profile)
         if not history.recent.freshness(self._now_s) and not history.long.freshness(self._now_s):
             history = UsageHistory()
-        sizes = self._namespaces.get(profile.namespace, {})
+        sizes = self._histories_for(profile).get(profile.namespace, {})
         _put_newest(sizes, profile.size_class, history, MAX_SIZES_PER_NAMESPACE)
-        _put_newest(self._namespaces, profile.namespace, sizes, MAX_NAMESPACES)
+        _put_newest(self._histories_for(profile), profile.namespace, sizes, MAX_NAMESPACES)
         return history
 
     @property

@@ -7,7 +7,7 @@
 A new one is expected to use what similar ones do (`history.py`). That is looked up for each forecast, so a lesson
 applies to all nodes at once, and the node whose report taught it does not look emptier than the others.
 
-A warm Pod that runs its program is new for a minute too.
+A warm Pod that runs its program is new for a minute too. A plain Pod of the optional scheduler counts like a Sandbox.
 """
 
 from collections.abc import Iterator, Mapping
@@ -53,7 +53,8 @@ class NodeUsage:
         if self.is_measured(now_s):
             forecast = sums.with_measurement()
         else:
-            forecast = sums.without_measurement(resource.amount(account.foreign), resource.amount(account.allocatable))
+            other_requests = resource.amount(account.others.size)
+            forecast = sums.without_measurement(other_requests, resource.amount(account.allocatable))
         if account.reconciliation.reported_only:
             without_pod = self._of_sandboxes_without_pod(resource, now_s)
             forecast = forecast._replace(measured=forecast.measured + without_pod)
@@ -78,10 +79,16 @@ class NodeUsage:
         requested = self._account.foreign.memory_bytes
         if not self.is_measured(now_s):
             return requested
-        breakdown = self.breakdown(MEMORY)
-        used = min(breakdown.background, breakdown.beside_sandboxes)
+        sums = self._sums[MEMORY]
+        breakdown = sums.breakdown
+        used = min(breakdown.background, breakdown.beside_sandboxes) + sums.of_plain_pods
         # A mere total includes the system and the page cache, which must not be taken for load.
         return min(used, requested) if breakdown.is_from_total else used
+
+    def cpu_beside_sandboxes(self) -> int:
+        """Return what anything but Sandboxes last used, including warm Pods."""
+        sums = self._sums[CPU]
+        return sums.breakdown.beside_sandboxes + sums.of_plain_pods
 
     def measured_cpu(self, now_s: float) -> int:
         """Return how much of its allocatable CPU the node last used, or 0 if that is too long ago."""

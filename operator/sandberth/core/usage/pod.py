@@ -45,6 +45,10 @@ class PodUsage:
         return self.allocation.key
 
     @property
+    def is_sandbox(self) -> bool:
+        return not self.warm and not self.profile.is_plain
+
+    @property
     def is_steady(self) -> bool:
         return self.stage is Stage.STEADY
 
@@ -55,7 +59,7 @@ class PodUsage:
         return self.stage is Stage.STARTING
 
     def is_listed(self, report: Report) -> bool:
-        if report.complete:
+        if report.complete and not self.profile.is_plain:
             return self.allocation.key in report.sandboxes
         return self.allocation.is_observed
 
@@ -82,4 +86,4 @@ class PodUsage:
 
 
 def _profile(allocation: Allocation) -> Profile:
-    return profile_of(allocation.namespace, allocation.nominal, allocation.requests)
+    return profile_of(allocation.namespace, allocation.nominal, allocation.requests, is_plain=allocation.is_plain)

@@ -6,6 +6,7 @@ from math import log2
 from operator import attrgetter
 from typing import NamedTuple
 
+from sandberth.core.accounting.sums import MIN_SCORED_CPU
 from sandberth.core.nodes.facts import Allocatable
 from sandberth.core.nodes.report import Report
 from sandberth.core.resources import Requests, Resources
@@ -19,11 +20,16 @@ class Resource:
     amount: Callable[["Resources | Allocatable | Profile"], int]
     limit: Callable[["Profile"], int]
     samples: Callable[[Report], Mapping[str, int] | None]  # The usage of each Sandbox, by attempt ID.
+    plain_samples: Callable[[Report], Mapping[str, int] | None]  # That of each plain Pod, by UID.
     is_reserved: bool  # Then a Pod whose usage is not known yet counts with at least its size.
 
     def is_learned(self, profile: "Profile") -> bool:
         """Return whether a Sandbox can be expected to use anything but its size."""
         return not self.is_reserved or self.limit(profile) > self.amount(profile)
+
+    def is_capped(self, profile: "Profile") -> bool:
+        """Return whether learned usage stays within `limit`. For a plain Pod's CPU, that is only its size."""
+        return self.is_reserved or not profile.is_plain
 
 
 CPU = Resource(
@@ -31,6 +37,7 @@ CPU = Resource(
     amount=attrgetter("cpu_millicores"),
     limit=attrgetter("cpu_millicores"),
     samples=attrgetter("sandbox_cpu"),
+    plain_samples=attrgetter("pod_cpu"),
     is_reserved=False,
 )
 MEMORY = Resource(
@@ -38,6 +45,7 @@ MEMORY = Resource(
     amount=attrgetter("memory_bytes"),
     limit=attrgetter("memory_limit_bytes"),
     samples=attrgetter("sandbox_memory"),
+    plain_samples=attrgetter("pod_memory"),
     is_reserved=True,
 )
 RESOURCES = (CPU, MEMORY)
@@ -58,6 +66,7 @@ class Profile(NamedTuple):
     cpu_millicores: int  # What it may use, which for a template can exceed its nominal size.
     memory_bytes: int
     memory_limit_bytes: int
+    is_plain: bool = False  # Plain Pods are similar only to each other.
 
     @property
     def size_class(self) -> SizeClass:
@@ -65,11 +74,13 @@ class Profile(NamedTuple):
         return SizeClass(*map(_nearest_exponent, amounts))
 
 
-def profile_of(namespace: str, nominal: Resources, requests: Requests) -> Profile:
-    cpu = max(nominal.cpu_millicores, requests.cpu_limit_millicores)
+def profile_of(namespace: str, nominal: Resources, requests: Requests, *, is_plain: bool) -> Profile:
+    # A plain Pod's CPU limit says little, as it is often missing or many times its usage.
+    min_cpu = MIN_SCORED_CPU if is_plain else requests.cpu_limit_millicores
+    cpu = max(nominal.cpu_millicores, min_cpu)
     memory = max(nominal.memory_bytes, requests.memory_bytes)
     memory_limit = max(memory, requests.memory_bytes + requests.memory_burst_bytes)
-    return Profile(namespace, cpu, memory, memory_limit)
+    return Profile(namespace, cpu, memory, memory_limit, is_plain)
 
 
 def _nearest_exponent(amount: int) -> int:

@@ -15,8 +15,9 @@ from sandberth.core.usage.profiles import Profile
 class UsageSums:
     learned: LearnedUsage = field(compare=False)  # All nodes share it.
     breakdown: Breakdown = field(default=Breakdown(), compare=False)
-    measured: int = 0  # Of the Sandboxes and warm Pods that are still there.
-    # The measured usage of each Sandbox that is not steady, in ascending order, with 0 for those that have none yet.
+    measured: int = 0  # Of the Pods that are still there.
+    of_plain_pods: int = 0  # Their part of that, but for a new one at least what it reserves.
+    # The measured usage of each Pod that is not steady, in ascending order, with 0 for those that have none yet.
     new: dict[Profile, list[int]] = field(default_factory=dict)
     steady: Counter[Profile] = field(default_factory=Counter)
     _cached: Forecast | None = field(default=None, compare=False)
@@ -26,6 +27,8 @@ class UsageSums:
         used = pod.measured.get(self.learned.resource, 0)
         self._cached = None
         self.measured += used
+        if pod.profile.is_plain:
+            self.of_plain_pods += self._at_least_reserved(pod, used)
         if pod.warm:
             return
         if pod.is_steady:
@@ -37,6 +40,8 @@ class UsageSums:
         used = pod.measured.get(self.learned.resource, 0)
         self._cached = None
         self.measured -= used
+        if pod.profile.is_plain:
+            self.of_plain_pods -= self._at_least_reserved(pod, used)
         if pod.warm:
             return
         if pod.is_steady:
@@ -49,6 +54,12 @@ class UsageSums:
             if not similar:
                 del self.new[pod.profile]
 
+    def _at_least_reserved(self, pod: PodUsage, used: int) -> int:
+        resource = self.learned.resource
+        if pod.is_steady or not resource.is_reserved:
+            return used
+        return max(used, resource.amount(pod.profile))
+
     def with_measurement(self) -> Forecast:
         if self._cached is None or self._cached_version != self.learned.version:
             self._cached = self._compute_forecast()
@@ -56,7 +67,7 @@ class UsageSums:
         return self._cached
 
     def without_measurement(self, other_requests: int, allocatable: int) -> Forecast:
-        """Count all Sandboxes like new ones, and other Pods with their requests."""
+        """Count all our Pods like new ones, and other Pods with their requests."""
         background = other_requests if self.learned.resource.is_reserved else 0
         margin = other_requests - background
         growth = 0

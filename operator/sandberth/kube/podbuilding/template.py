@@ -7,12 +7,11 @@ Typos and invalid fields are left to the API server's Pod validation.
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from sandberth.kube.names import PREFIX
+from sandberth.kube.names import DEFAULT_SCHEDULER, PREFIX
 from sandberth.kube.newfields import FIELD_ANNOTATIONS, NewField, required_by
 from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
 HOST_FEATURES = ("hostNetwork", "hostPID", "hostIPC", "hostPath", "privileged")
-DEFAULT_SCHEDULER = "default-scheduler"
 _CONTAINER_LISTS = ("containers", "initContainers", "ephemeralContainers")
 
 

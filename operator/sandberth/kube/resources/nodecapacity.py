@@ -47,6 +47,9 @@ class StoredReport(ApiModel):
     sandboxes: tuple[str, ...] = Field((), max_length=MAX_REPORTED_SANDBOXES)
     sandbox_cpu: dict[str, Annotated[int, Field(ge=0, strict=True)]] | None = None
     sandbox_memory: dict[str, Annotated[int, Field(ge=0, strict=True)]] | None = None
+    pod_cpu: dict[str, Annotated[int, Field(ge=0, strict=True)]] | None = None
+    pod_memory: dict[str, Annotated[int, Field(ge=0, strict=True)]] | None = None
+    system_cpu: int | None = Field(None, ge=0, strict=True)
 
     @property
     def version(self) -> tuple[int, int]:

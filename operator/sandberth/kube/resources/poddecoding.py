@@ -146,6 +146,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         marks_full_node=names.NODE_FULL_LABEL in labels,
         full_node_term=full_node_term(spec.affinity, metadata.namespace) if spec.affinity else None,
         by_extender=spec.scheduler_name == names.SCHEDULER_NAME,
+        has_custom_scheduler=bool(spec.scheduler_name) and spec.scheduler_name != names.DEFAULT_SCHEDULER,
         # Its network
         network=network_of(labels),
         pod_ip=status.pod_ip,

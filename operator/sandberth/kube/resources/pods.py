@@ -136,6 +136,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     has_sidecar_left: bool = False
     ip_versions: tuple[int, ...] = ()  # 4 or 6 for each address that the network plugin gave the Pod.
     by_extender: bool = False  # Whether the Pod belongs to the scheduler that asks the extender.
+    has_custom_scheduler: bool = False  # Any but the default one. Only the extender knows which of them ask it.
     marks_full_node: bool = False  # Whether the Pod has the label that marks its node as full.
     full_node_term: PodTerm | None = None  # The Pod's anti-affinity to Pods with that label.
 

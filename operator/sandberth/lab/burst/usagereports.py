@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from itertools import pairwise
+from itertools import islice, pairwise
 from threading import Event, Lock
 from typing import Any, TypeVar
 
@@ -135,8 +135,9 @@ class UsageReporter:
         running = [pod for pod in pods if pod.phase == "Running"]
         background = self._background.get(metadata["name"], 0)
         used = Resources(background + sum(map(self._usage_of, running)), 0)
-        ended = dict.fromkeys(last.get("sandboxCpu", ()))  # In a merge patch, null removes a key.
-        measured = [pod for pod in running if pod.attempt_id][:MAX_REPORTED_SANDBOXES]
+        of_sandboxes = {pod.attempt_id: self._usage_of(pod) for pod in running if pod.attempt_id}
+        plain = [pod for pod in running if pod.has_custom_scheduler and not pod.attempt_id]
+        of_plain_pods = {pod.uid: self._usage_of(pod) for pod in plain}
         return {
             "epoch": last.get("epoch", 1),
             "sequence": last.get("sequence", 0) + 1,
@@ -144,9 +145,15 @@ class UsageReporter:
             "intervalSeconds": self._interval_seconds,
             "reportedAt": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             "used": _amounts(used),
-            "sandboxCpu": ended | {pod.attempt_id: self._usage_of(pod) for pod in measured},
+            "sandboxCpu": _replacing(last.get("sandboxCpu", {}), of_sandboxes),
+            "podCpu": _replacing(last.get("podCpu", {}), of_plain_pods),
             **_allocations([pod for pod in pods if not pod.terminal]),
         }
+
+
+def _replacing(old: Mapping[str, int], new: Mapping[str, int]) -> dict[str, int | None]:
+    """Return a merge patch, in which null removes a key."""
+    return dict.fromkeys(old) | dict(islice(new.items(), MAX_REPORTED_SANDBOXES))
 
 
 def _allocations(pods: Sequence[PodFacts]) -> dict[str, Any]:

@@ -9,63 +9,20 @@ import aiohttp
 import pytest
 from prometheus_client import Counter as Metric
 
-from sandberth.control.cache.cluster import State
-from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.extender.protocol import MAX_NODES, MAX_REQUEST_BYTES, InvalidRequestError, decode_request
-from sandberth.control.extender.scorer import Scorer
 from sandberth.control.extender.server import ExtenderServer
-from sandberth.control.settings import ScoreSettings, Settings
-from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.nodes.facts import Taint
 from sandberth.flags import Flags
 from sandberth.kube import names
-from tests.long.prove.sums import verify_sums
 from tests.support.builders import NOW_S, a_fleet, a_node, a_report, a_size
-
-
-def a_pod(uid="pod", version=10, annotations=None, status=None, **spec):
-    metadata = {
-        "uid": uid,
-        "name": uid,
-        "namespace": "team",
-        "resourceVersion": str(version),
-        "annotations": annotations,
-    }
-    spec = {"schedulerName": "sandberth", "containers": [{"name": "main"}], **spec}
-    return {"metadata": metadata, "spec": spec, "status": status or {}}
-
-
-def body(pod, nodes="ab"):
-    return json.dumps({"Pod": pod, "Nodes": None, "NodeNames": list(nodes)}).encode()
-
-
-class Cluster:
-    def __init__(self):
-        fleet = a_fleet(a_node("a"), a_node("b"), a_node("t", taints=(Taint("soft", "", "PreferNoSchedule"),)))
-        self.state = State(Settings(), None, Metrics(), fleet=fleet, now_s=lambda: NOW_S, rng=Random(1))
-        EventHandlers(self.state).connect()
-        self.scorer = Scorer(self.state, ScoreSettings())
-
-    def ask(self, pod, nodes="ab"):
-        """Return the scores that are not 0. Each letter of `nodes` is the name of a node."""
-        request = decode_request(body(pod, nodes))
-        _, response = self.scorer.recommend(request)
-        scores = json.loads(response)
-        assert [each["Host"] for each in scores] == list(nodes)
-        return {each["Host"]: each["Score"] for each in scores if each["Score"]}
-
-    def show(self, pod, *, deleted=False):
-        facts = self.scorer.decode_pod(json.dumps(pod).encode())
-        self.state.stores.pods.observe(facts, deleted=deleted)
-
-    def counted(self):
-        verify_sums(self.state.ledger)
-        return {each.node_name: each.held_cpu for each in self.state.ledger.accounts() if each.held_cpu}
+from tests.support.extender import Extender, a_pod, body
+from tests.support.virtualcluster import INSTALLED_FLAGS
 
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    tainted = a_node("t", taints=(Taint("soft", "", "PreferNoSchedule"),))
+    return Extender(a_fleet(a_node("a"), a_node("b"), tainted))
 
 
 def test_scheduler_extender_balances_a_burst_of_pods_without_requests_by_real_usage(cluster):
@@ -74,14 +31,14 @@ def test_scheduler_extender_balances_a_burst_of_pods_without_requests_by_real_us
 
     chosen = Counter(node for number in range(40) for node in cluster.ask(a_pod(f"pod-{number}"), "abt"))
 
-    assert chosen == {"a": 10, "b": 30}
+    assert chosen == {"a": 12, "b": 28}  # CPU alone would give 10 and 30, but memory is scored too.
 
 
 def test_scheduler_extender_with_a_target_load_fills_the_oldest_nodes_that_the_pod_selects(cluster):
     for name in "wxyz":
         cluster.state.fleet.observe_node(a_node(name, labels={"pool": "jobs"}))
         cluster.state.fleet.accept_report(a_report(f"uid-of-{name}"), NOW_S)
-    cluster.state.flags = Flags(best_of_k_target_load=75)
+    cluster.state.flags = Flags(**INSTALLED_FLAGS, best_of_k_target_load=75)
     cluster.scorer.handle_flags_change()
     spec = {"nodeSelector": {"pool": "jobs"}, "containers": [{"name": "main", "resources": {"requests": {"cpu": "1"}}}]}
     chosen = Counter()

@@ -335,6 +335,8 @@ def test_without_figures_another_namespace_on_nodes_of_its_own_changes_no_estima
 def test_no_memory_counts_twice(pods, has_figures):
     """Every Sandbox uses just what it reserves, so there is nothing to add to the measurement."""
     pods = [(settles, fields | {"uses": fields["reserved"]}) for settles, fields in pods]
+    if not has_figures:  # A total counts warm Pods as idle.
+        pods = [(settles, fields | {"uses": 0} if fields["kind"] == "warm" else fields) for settles, fields in pods]
     cluster = cluster_of(pods, has_figures=has_figures)
     if not has_figures:
         cluster.now_s += 60  # Until then, a total does not show whether a warm Pod has reached its usage.

@@ -20,6 +20,7 @@ from tests.support.builders import (
     a_pod,
     a_report,
     a_size,
+    an_allocatable,
     some_requests,
     some_requirements,
 )
@@ -72,6 +73,15 @@ def test_node_cpu_usage_is_zero_if_the_report_contains_no_usage(fleet, usage) ->
     fleet.accept_report(a_report(NODE, used=None), NOW_S)
 
     assert usage.measured_cpu(NOW_S) == 0
+
+
+@pytest.mark.parametrize(("system_cpu", "expected"), [(200, 2_800), (2_500, 1_000), (None, 1_000)])
+def test_reservation_of_the_system_covers_only_what_runs_outside_pods(fleet, usage, system_cpu, expected):
+    fleet.observe_node(a_node("node-a", allocatable=replace(an_allocatable(), system_cpu_millicores=2_000)))
+
+    fleet.accept_report(replace(a_report(NODE, used=a_size(3_000)), system_cpu=system_cpu), NOW_S)
+
+    assert usage.forecast(CPU, NOW_S).background == expected
 
 
 # --- Projected CPU usage ---

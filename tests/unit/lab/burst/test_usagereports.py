@@ -17,7 +17,8 @@ def a_pod(phase, **requests):
 
 def test_report_adds_every_running_pod_to_the_background_and_otherwise_equals_the_real_reporters():
     sandbox = replace(a_pod("Running", cpu="250m"), attempt_id="new", nominal=Resources(1000, 2**30))
-    pods = [sandbox, a_pod("Running", cpu="1"), a_pod("Running"), a_pod("Pending"), a_pod("Succeeded", cpu="1")]
+    plain = replace(a_pod("Running", cpu="1"), uid="plain", has_custom_scheduler=True)
+    pods = [sandbox, plain, a_pod("Running"), a_pod("Pending"), a_pod("Succeeded", cpu="1")]
     capacity = {
         "metadata": {"name": "node-0", "ownerReferences": [{"uid": "node"}]},
         "status": {"report": {"epoch": 2, "sequence": 7, "sandboxCpu": {"old": 100}}},
@@ -28,7 +29,8 @@ def test_report_adds_every_running_pod_to_the_background_and_otherwise_equals_th
         report = reporter.next_report(capacity, pods)
 
     real = report_body(take_snapshot(pods), "node", ZERO, Resources(5300, 0), interval_seconds=20)
-    assert report == real | {"epoch": 2, "sequence": 8, "reportedAt": ANY, "sandboxCpu": {"old": None, "new": 100}}
+    samples = {"sandboxCpu": {"old": None, "new": 100}, "podCpu": {"plain": 100}}
+    assert report == real | {"epoch": 2, "sequence": 8, "reportedAt": ANY} | samples
 
 
 @pytest.mark.parametrize(("items", "waves"), [("", []), ("ab", ["a", "b"]), ("abcdefg", ["ab", "cd", "efg"])])

@@ -134,7 +134,7 @@ def _ceiling(ceiling: Ceiling, node: Node, requirements: Requirements, parameter
     if resource is MEMORY and needs_larger_node(node, requirements, parameters, reported_s):
         return _smaller_than_expected(memory_left(node, reported_s), own)
     limit = total * ceiling.percent(parameters) // 100
-    sandboxes = [pod for pod in node.usage.pods.values() if not pod.warm]
+    sandboxes = [pod for pod in node.usage.pods.values() if pod.is_sandbox]
     of_new = sum(resource.amount(pod.allocation.nominal) for pod in sandboxes if not pod.is_steady)
     verb = "reserved" if resource.is_reserved else "asked for"
 
