@@ -8,6 +8,7 @@ from math import inf
 
 import pytest
 
+from sandberth.kube.podbuilding.warmpod import slot_of
 from tests.support.playing import play
 from tests.support.worlds import Job, Kind, Node, Pool, World, batch, one_size, teacher
 
@@ -250,3 +251,12 @@ def test_job_that_waits_for_a_larger_node_is_told_its_estimate_and_the_way_out()
 
     assert "expected to use about 8Gi (learned from 1 similar Sandbox)" in message
     assert "add a larger node, or lower its memoryLimit" in message
+
+
+def test_light_pool_of_a_heavy_kind_replaces_no_pod_while_it_fills():
+    jobs = [teacher(AGENT), Job("session", one_size(0.1), 0)]
+    world = World([Node("a"), Node("b", at=170)], jobs, [Pool(AGENT, 8, at=90)], min_seconds=400)
+
+    pods = [pod for pod in play(world).pods if pod.warm]
+
+    assert sorted(map(slot_of, pods)) == list(range(1, 9))

@@ -9,6 +9,8 @@ from sandberth.control.scheduling.podflags import has_outdated_flags
 from sandberth.core.placement.ceilings import AT_A_CEILING, ceiling_for_claim
 from sandberth.core.placement.eligibility import admits, rejection
 from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.overcommitment import claimable
 from sandberth.core.usage.profiles import RESOURCES
 from sandberth.kube.podbuilding.warmpod import slot_of
 from sandberth.kube.resources.objects import moment
@@ -104,19 +106,23 @@ def take_inventory(
     _take_stuck(inventory, notes)
     if requirements is not None:
         _take_unclaimable(state, inventory, notes, requirements)
-    inventory.in_the_way = {pod.uid for pod in inventory.outdated if _is_in_the_way(state, pod, requirements)}
+        _find_pods_in_the_way(state, inventory, requirements)
     return inventory
 
 
-def _is_in_the_way(state: State, pod: PodFacts, requirements: Requirements | None) -> bool:
-    node = state.fleet.by_name(pod.node_name)
-    if node is None or requirements is None or not _has_usable_node(state, pod, requirements):
-        return False
-    # New warm Pods hold a node at its ceiling for only a minute, and meanwhile the old ones can still be claimed.
+def _find_pods_in_the_way(state: State, inventory: Inventory, requirements: Requirements) -> None:
+    usable = [pod for pod in inventory.outdated if _has_usable_node(state, pod, requirements)]
+    nodes = state.fleet.by_names({pod.node_name for pod in usable})
+    opening_soon = {node.facts.name for node in nodes if _opens_soon(state, node, requirements)}
+    inventory.in_the_way = {pod.uid for pod in usable if pod.node_name not in opening_soon}
+
+
+def _opens_soon(state: State, node: Node, requirements: Requirements) -> bool:
+    """Return whether new warm Pods hold a node at a ceiling, which they do for only a minute."""
     now_s = state.now_s()
     if not any(node.usage.forecast(resource, now_s).growth_of_warm_pods for resource in RESOURCES):
-        return True
-    return rejection(node, requirements, frozenset(), state.flags.parameters, now_s) not in AT_A_CEILING
+        return False
+    return rejection(node, requirements, frozenset(), state.flags.parameters, now_s) in AT_A_CEILING
 
 
 def _update_timestamps(state: State, notes: PoolNotes, pods: list[PodFacts], now_s: float) -> None:
@@ -201,11 +207,23 @@ def _take_unclaimable(state: State, inventory: Inventory, notes: PoolNotes, requ
     at_ceiling_since_s = {}
     for name in node_names:
         node = state.fleet.by_name(name)
-        if node is not None and ceiling_for_claim(node, requirements, state.flags.parameters, now_s):
+        if node is not None and _forbids_claims(state, node, requirements):
             at_ceiling_since_s[name] = notes.at_ceiling_since_s.get(name, now_s)
     notes.at_ceiling_since_s = at_ceiling_since_s
     full = {name for name, since_s in at_ceiling_since_s.items() if now_s - since_s >= _UNCLAIMABLE_AFTER_SECONDS}
     inventory.unclaimable = inventory.take_ready([pod for pod in inventory.ready if pod.node_name in full])
+
+
+def _forbids_claims(state: State, node: Node, requirements: Requirements) -> bool:
+    """Return whether a ceiling would forbid a claim even after the new warm Pods had given way to it."""
+    parameters = state.flags.parameters
+    now_s = state.now_s()
+    if ceiling_for_claim(node, requirements, parameters, now_s) is None:
+        return False
+    to_be_claimed = {pod.key for pod in claimable(node, requirements)[:1]}
+    leaving = node.usage.new_warm_pods.keys() - to_be_claimed
+    staying = (each for key, each in node.account.allocations.items() if key not in leaving)
+    return ceiling_for_claim(node.with_only(staying), requirements, parameters, now_s) is not None
 
 
 def problem_of(pod: PodFacts) -> str:
