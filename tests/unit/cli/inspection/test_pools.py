@@ -44,9 +44,9 @@ POOL = an_object(
 )
 
 
-def warm_pods(user: RunAs = RunAs.ROOT) -> list[Object]:
+def warm_pods(user: RunAs = RunAs.ROOT, body: Object = POOL) -> list[Object]:
     """Return three ready Pods and a starting one."""
-    pool = SandboxPool.from_object(POOL)
+    pool = SandboxPool.from_object(body)
     pods = []
     digest = shape_of(pool.sandbox, pool.spec, user).digest
     requirements = requirements_of(pool.sandbox.spec)
@@ -270,3 +270,14 @@ def test_what_if_command_counts_the_overhead_of_a_runtime_class(cluster: Cluster
     assert run("what-if --count 9 --runtime-class kata").startswith("2 of 9 fit")
     assert run("what-if -f - --count 9", SPEC | {"runtimeClassName": "kata"}).startswith("2 of 9 fit")
     assert "memory 1Gi up to 2Gi;" in run("what-if --runtime-class kata --memory-limit 2Gi")
+
+
+def test_what_if_counts_the_claims_for_which_new_warm_pods_give_way(cluster: Cluster) -> None:
+    spec = SPEC | {"resources": {"cpu": "1", "memory": "1Gi", "memoryLimit": "4Gi"}}
+    pool = an_object("python", spec={"ready": 4, "template": {"spec": spec}})
+    cluster.content |= {pool_path(): [pool], pod_path(): warm_pods(body=pool)}
+
+    text = run("what-if -f - --count 1", spec)
+
+    assert "2 warm Pods would give way" in text
+    assert "from pool python" in text

@@ -1,7 +1,7 @@
 """Estimates the placement of many identical Sandboxes on a cluster snapshot."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 
@@ -11,7 +11,7 @@ from sandberth.cli.inspection.analysis.ceilings import recorded_ceilings
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.forecast import Forecast, forecast
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
-from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims
+from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, end_warm_pods, give_way
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.bestofk import rank_all
 from sandberth.core.placement.ceilings import CEILINGS
@@ -55,8 +55,7 @@ async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> W
         starts = Starts(unknown_reason="a size alone cannot be compared with a pool; use --filename")
     else:
         starts = claim(snapshot, sandbox, requirements, count)
-    giving_way = victims(snapshot, requirements, count - starts.warm)
-    _end_warm_pods(snapshot, giving_way)
+    giving_way = give_way(snapshot, sandbox, requirements, starts, count)
     cold = forecast(
         snapshot.fleet,
         requirements,
@@ -70,7 +69,7 @@ async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> W
     stops: list[Obstacle] = []
     if found.stopped is not None:
         # Explain why no node fits as if unclaimed warm Pods were gone, because they would be deleted to make room.
-        _end_warm_pods(snapshot, (uid for uid in warm.pods if not warm.is_held(uid)))
+        end_warm_pods(snapshot, (uid for uid in warm.pods if not warm.is_held(uid)))
         _, rejected = rank_all(snapshot.state.request(requirements))
         stops = obstacles(rejected, requirements, parameters)
     notes = [*_notes(snapshot, sandbox), *await _namespace_notes(snapshot, sandbox.namespace)]
@@ -79,13 +78,7 @@ async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> W
         notes.append(
             f"No node lists {', '.join(unlisted)}: these go to kube-scheduler, for a DRA driver or an autoscaler."
         )
-    return WhatIfResult(requirements, found, present, tuple(stops), tuple(notes), starts, len(giving_way))
-
-
-def _end_warm_pods(snapshot: ClusterSnapshot, uids: Iterable[str]) -> None:
-    for uid in uids:
-        pod = snapshot.state.warm.pods[uid]
-        snapshot.state.ledger.pod_ended(uid, pod.attempt_id, pod.node_name)
+    return WhatIfResult(requirements, found, present, tuple(stops), tuple(notes), starts, giving_way)
 
 
 def _notes(snapshot: ClusterSnapshot, sandbox: Sandbox) -> list[str]:

@@ -10,7 +10,7 @@ from sandberth.cli.inspection.analysis.ceilings import recorded_ceilings
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.unboundpod import UnboundPod, explain_unbound
-from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims, why_no_pool
+from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, give_way, why_no_pool
 from sandberth.control.cache.cachedsandbox import cached_sandbox
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.bestofk import choose, rank_all
@@ -192,13 +192,13 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
         starts = Starts(cold_reason="no warm Pod was free when its own Pod was requested")
     else:
         starts = claim(snapshot, sandbox, requirements, 1)
-    giving_way = len(victims(snapshot, requirements, 1 - starts.warm))
     needed = needed_nodes(snapshot.fleet, requirements, snapshot.parameters, snapshot.now_s)
     spare = frozenset(each.node.facts.name for each in candidates if needed.is_spare(each.node))
     all_nodes = replace(snapshot.parameters, sample_size=None)
     best = choose(replace(request, parameters=all_nodes))
     by_image = None if best.chosen is None or best.by_image is None else (best.chosen.node.facts.name, best.by_image)
     short = tuple(each.node.facts.name for each in candidates if filling_disk(each.node, request))
+    giving_way = give_way(snapshot, sandbox, requirements, starts, 1)
     return Now(requirements, "", candidates, tuple(found), by_scheduler, starts, giving_way, by_image, spare, short)
 
 

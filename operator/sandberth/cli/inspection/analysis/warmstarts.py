@@ -1,6 +1,7 @@
 """Predicts which Sandboxes would get a warm Pod, and which warm Pods would be deleted to fit the other Sandboxes."""
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from itertools import product
 
@@ -21,6 +22,7 @@ class Starts:
     by_node: Counter[str] = field(default_factory=Counter)
     cold_reason: str = ""
     unknown_reason: str = ""  # Why it is unknown whether the Sandbox would get a warm Pod, or "" if that is known.
+    may_claim_later: bool = False
 
     @property
     def warm(self) -> int:
@@ -30,11 +32,38 @@ class Starts:
 def claim(snapshot: ClusterSnapshot, sandbox: Sandbox, requirements: Requirements, count: int) -> Starts:
     """Claim up to `count` matching warm Pods in the snapshot only, which then counts them as Sandboxes."""
     state = snapshot.state
-    starts = Starts()
+    starts = Starts(may_claim_later=True)
     if snapshot.pools_problem:
         return Starts(unknown_reason=snapshot.pools_problem)
     _infer_defaults(state)
-    for number in range(count):
+    _claim_up_to(count, state, sandbox, requirements, starts)
+    return starts
+
+
+def give_way(
+    snapshot: ClusterSnapshot, sandbox: Sandbox, requirements: Requirements, starts: Starts, count: int
+) -> int:
+    """End the warm Pods whose room the rest of `count` Sandboxes need, and return their number.
+
+    Those Sandboxes have waited meanwhile, so `starts` gains the claims that a ceiling now allows.
+    """
+    uids = _victims(snapshot, requirements, count - starts.warm)
+    end_warm_pods(snapshot, uids)
+    if uids and starts.may_claim_later:
+        _claim_up_to(count, snapshot.state, sandbox, requirements, starts)
+    return len(uids)
+
+
+def end_warm_pods(snapshot: ClusterSnapshot, uids: Iterable[str]) -> None:
+    for uid in uids:
+        pod = snapshot.state.warm.pods[uid]
+        snapshot.state.warm.discard(uid)
+        snapshot.state.ledger.pod_ended(uid, pod.attempt_id, pod.node_name)
+
+
+def _claim_up_to(count: int, state: State, sandbox: Sandbox, requirements: Requirements, starts: Starts) -> None:
+    starts.cold_reason = ""
+    for number in range(starts.warm, count):
         found = find_warm_pod(state, sandbox, requirements)
         if not isinstance(found, Hit):
             starts.cold_reason = (
@@ -44,7 +73,6 @@ def claim(snapshot: ClusterSnapshot, sandbox: Sandbox, requirements: Requirement
         state.warm.hold(f"what-if.{number}", found.pod.uid)
         starts.by_pool[found.cached_pool.pool.name] += 1
         starts.by_node[found.pod.node_name] += 1
-    return starts
 
 
 def why_no_pool(state: State, sandbox: Sandbox) -> str:
@@ -56,7 +84,7 @@ def why_no_pool(state: State, sandbox: Sandbox) -> str:
     return "" if is_selected else "its labels match the spec.selector of no pool"
 
 
-def victims(snapshot: ClusterSnapshot, requirements: Requirements, count: int) -> list[str]:
+def _victims(snapshot: ClusterSnapshot, requirements: Requirements, count: int) -> list[str]:
     """Return the UIDs of the warm Pods that would be deleted to free capacity for `count` new Pods."""
     plan = PreemptionPlan(snapshot.fleet, snapshot.parameters, now_s=snapshot.now_s)
     if snapshot.state.warm.pods:
