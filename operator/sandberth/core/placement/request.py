@@ -13,7 +13,7 @@ from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import shuffled
 
 # Once this many of its chosen nodes were kept for others, a Sandbox stops looking and waits too.
-_MAX_KEPT_NODES = 16
+MAX_KEPT_NODES = 16
 
 
 class Offer(NamedTuple):
@@ -48,7 +48,7 @@ class Request:
             return why
         if node.facts.uid in self.kept:
             return Rejection.KEPT
-        if len(self.kept) >= _MAX_KEPT_NODES:
+        if len(self.kept) >= MAX_KEPT_NODES:
             return Rejection.KEPT  # Every node is rejected now, so that the Sandbox waits.
         return None
 

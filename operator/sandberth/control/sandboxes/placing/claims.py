@@ -31,6 +31,7 @@ from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.warmstart import Hit, Miss, find_warm_pod, has_ready_pod
 from sandberth.control.telemetry.logfilter import NEVER_SUPPRESS
 from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.request import MAX_KEPT_NODES
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.names import MissReason
 from sandberth.kube.podbuilding.building import pod_metadata
@@ -151,11 +152,15 @@ class Claims:
 
     def _find_in_turn(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
         """Find a warm Pod on a node whose room no Sandbox ahead of this one needs."""
-        found = find_warm_pod(self._state, work.sandbox, requirements, excluded)
-        while isinstance(found, Hit) and self._waits.keep_from_claim(work.ticket, requirements, found.node):
-            excluded |= {found.node.facts.uid}
-            found = find_warm_pod(self._state, work.sandbox, requirements, excluded)
-        return found
+        kept: set[str] = set()
+        while True:
+            found = find_warm_pod(self._state, work.sandbox, requirements, excluded | kept)
+            if not isinstance(found, Hit) or not self._waits.keep_from_claim(work.ticket, requirements, found.node):
+                break
+            kept.add(found.node.facts.uid)
+            if len(kept) >= MAX_KEPT_NODES:
+                return _kept_for_others(found)
+        return _kept_for_others(found) if kept and isinstance(found, Miss) else found
 
     async def claim(self, work: Work, hit: Hit, requirements: Requirements) -> None:
         """Hold a warm Pod, and name it in the status. `complete` then hands it over."""
@@ -282,3 +287,7 @@ class Claims:
         changed = convert_pod(await self._state.api.patch_pod(pod, resync_patch(pod)))
         self._state.stores.pods.observe(changed, in_stream=False)
         return DONE
+
+
+def _kept_for_others(found: Hit | Miss) -> Miss:
+    return Miss(found.cached_pool, MissReason.NO_READY_POD, "a Sandbox ahead of it needed the room of the ready Pods")
