@@ -78,7 +78,7 @@ class ExcludedNodes:
             return
         self._counted_pod = pod_uid
         if uses_a_try:
-            self.failed_starts += 1
+            self._count_try(node)
         if node is None:
             return
         self._kubelet_rejections += 1
@@ -96,16 +96,23 @@ class ExcludedNodes:
         self._counted_pod = pod_uid
         if lacks_address and not self._has_lacked_address:
             self._has_lacked_address = True  # That is common on new nodes, so the first time is free.
+            self._remember_failed(node)
         else:
-            self.failed_starts += 1
-            if node is not None and node.facts.uid in self.failed_nodes:
-                self.repeated_failures += 1
-        if node is not None and node.facts.uid not in self.failed_nodes:
-            self.failed_nodes += (node.facts.uid,)
+            self._count_try(node)
         seconds = _FAILED_START_EXCLUSION_SECONDS * (1 + self.repeated_failures) ** 2
         until_s = now_s + min(seconds, _MAX_FAILED_START_EXCLUSION_SECONDS)
         for uid in self.failed_nodes:
             self._by_uid[uid] = _Exclusion(until_s=until_s, expires_s=until_s)
+
+    def _count_try(self, node: Node | None) -> None:
+        self.failed_starts += 1
+        if node is not None and node.facts.uid in self.failed_nodes:
+            self.repeated_failures += 1
+        self._remember_failed(node)
+
+    def _remember_failed(self, node: Node | None) -> None:
+        if node is not None and node.facts.uid not in self.failed_nodes:
+            self.failed_nodes += (node.facts.uid,)
 
     def avoid_architecture_of(self, node: Node, spec: SandboxSpec) -> None:
         if architecture := node.facts.labels.get(ARCHITECTURE_LABEL):

@@ -73,7 +73,8 @@ class Pods:
             uses_a_try = cause is Cause.START_FAILED
             node = fleet.by_name(pod.node_name)
             excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, uses_a_try=uses_a_try)
-            is_last_try = uses_a_try and excluded.failed_starts >= MAX_FAILED_STARTS
+            has_tried_enough = uses_a_try and excluded.failed_starts >= MAX_FAILED_STARTS
+            is_last_try = has_tried_enough and await self._failed_starts.is_last_try(work, pod)
         elif cause is Cause.NODE_RAN_SHORT:
             is_last_try = work.evictions + 1 >= MAX_EVICTIONS
         else:

@@ -492,3 +492,36 @@ async def test_full_disk_counts_against_its_node_without_a_start_elsewhere():
         await cluster.report(FULL_DISK, name)
 
     assert cluster.state.fleet.by_name("a").health.fails_for("team")
+
+
+FORBIDDEN = {"phase": "Failed", "reason": "SysctlForbidden", "message": "Pod was rejected: forbidden sysctl"}
+
+
+async def fail_and_wait(cluster, failure):
+    await cluster.report(failure)
+    cluster.now_s += 1801
+    await cluster.settle()
+
+
+@pytest.mark.parametrize("failure", [exits("StartError"), FORBIDDEN], ids=["StartError", "SysctlForbidden"])
+async def test_last_try_is_kept_for_an_untried_node_that_is_full(failure):
+    cluster = Cluster("ab")
+    full = await cluster.start("other")
+    broken = await cluster.start(placement={"preferredNode": "ab".replace(full, "")})
+    for _ in range(3):
+        await fail_and_wait(cluster, failure)
+
+    cluster.remove_pod("other")
+    await fail_and_wait(cluster, failure)
+
+    assert cluster.nodes_tried()[1:] == [broken] * 4 + [full]
+
+
+async def test_sandbox_that_its_only_node_rejects_fails_after_three_pods():
+    cluster = Cluster("a")
+    await cluster.start()
+
+    for _ in range(3):
+        await fail_and_wait(cluster, FORBIDDEN)
+
+    assert cluster.message("Finished").startswith("3 Pods failed")
