@@ -6,11 +6,10 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import is_ready
 from sandberth.control.pools.notes import PoolNotes
 from sandberth.control.scheduling.podflags import has_outdated_flags
-from sandberth.core.placement.ceilings import AT_A_CEILING, ceiling_for_claim
+from sandberth.core.placement.ceilings import AT_A_CEILING, stays_closed_to_claims
 from sandberth.core.placement.eligibility import admits, rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
-from sandberth.core.placement.overcommitment import claimable
 from sandberth.core.usage.profiles import RESOURCES
 from sandberth.kube.podbuilding.warmpod import slot_of
 from sandberth.kube.resources.objects import moment
@@ -207,23 +206,11 @@ def _take_unclaimable(state: State, inventory: Inventory, notes: PoolNotes, requ
     at_ceiling_since_s = {}
     for name in node_names:
         node = state.fleet.by_name(name)
-        if node is not None and _forbids_claims(state, node, requirements):
+        if node is not None and stays_closed_to_claims(node, requirements, state.flags.parameters, now_s):
             at_ceiling_since_s[name] = notes.at_ceiling_since_s.get(name, now_s)
     notes.at_ceiling_since_s = at_ceiling_since_s
     full = {name for name, since_s in at_ceiling_since_s.items() if now_s - since_s >= _UNCLAIMABLE_AFTER_SECONDS}
     inventory.unclaimable = inventory.take_ready([pod for pod in inventory.ready if pod.node_name in full])
-
-
-def _forbids_claims(state: State, node: Node, requirements: Requirements) -> bool:
-    """Return whether a ceiling would forbid a claim even after the new warm Pods had given way to it."""
-    parameters = state.flags.parameters
-    now_s = state.now_s()
-    if ceiling_for_claim(node, requirements, parameters, now_s) is None:
-        return False
-    to_be_claimed = {pod.key for pod in claimable(node, requirements)[:1]}
-    leaving = node.usage.new_warm_pods.keys() - to_be_claimed
-    staying = (each for key, each in node.account.allocations.items() if key not in leaving)
-    return ceiling_for_claim(node.with_only(staying), requirements, parameters, now_s) is not None
 
 
 def problem_of(pod: PodFacts) -> str:
