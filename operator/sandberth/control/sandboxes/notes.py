@@ -54,6 +54,7 @@ class ClaimNotes:
     rejection: str = ""
     missed_attempt: int = 0  # The number of the Sandbox's last attempt for which a pool had no suitable warm Pod.
     miss_message: str = ""
+    awaits_warm_pod: bool = False  # A pool matches it, and it has not started cold yet.
 
     def forget_hit(self) -> None:
         self.hit = None

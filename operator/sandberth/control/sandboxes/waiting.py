@@ -8,6 +8,8 @@ from dataclasses import replace
 from math import inf
 from typing import Any, NamedTuple
 
+from pydantic import ValidationError
+
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.quota import QuotaQueues
 from sandberth.control.queue.unschedulable import Head, Label, NodeQueue, Ticket
@@ -18,6 +20,7 @@ from sandberth.control.scheduling.attempt import OpenRequest
 from sandberth.control.scheduling.priorities import Priorities
 from sandberth.control.scheduling.quota import quota_demand
 from sandberth.control.scheduling.requirements import requirements_of
+from sandberth.control.scheduling.warmstart import Hit, find_warm_pod
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.fit import Requirements
@@ -29,6 +32,7 @@ from sandberth.core.placement.preemption import Demand
 from sandberth.kube.api.retries import Failure, failure_of, pause_after, retry_after_seconds
 from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.podbuilding.admitted import as_admitted
+from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.podrequests import PodSpecError
 
@@ -157,10 +161,27 @@ class Waits:
                 for namespace, count in self.for_node.counts_by_namespace(group).items():
                     counts[group, keys.key_of(namespace)] += count
             count = counts[group, keys.key_of(ticket.namespace)]
-            demands.append(Demand(_requirements_of(head), count, group.excluded | kept_for_earlier))
+            demand = Demand(_requirements_of(head), count, group.excluded | kept_for_earlier)
+            if self._can_claim_by_now(ticket.uid, demand):
+                self.for_node.wake_soon()  # Preemption would delete the very Pod that it can take.
+            else:
+                demands.append(demand)
             if ticket.uid in kept:
                 kept_for_earlier |= {kept[ticket.uid]}
         return demands
+
+    def _can_claim_by_now(self, uid: str, demand: Demand) -> bool:
+        notes = self._notes.get(uid)
+        seen = self._state.stores.sandboxes.get(uid)
+        if notes is None or seen is None or not notes.claim.awaits_warm_pod:
+            return False
+        try:
+            sandbox = seen.parse()
+        except ValidationError:
+            return False
+        if scheduler_features(sandbox.spec):
+            return False  # Only the API server knows whether its anti-affinity allows the claim.
+        return isinstance(find_warm_pod(self._state, sandbox, demand.requirements, demand.excluded), Hit)
 
     def keep_from_pool(self, requirements: Requirements, node: Node) -> bool:
         """Return whether a new warm Pod must leave this node to a waiting Sandbox. If so, keep it for that one."""

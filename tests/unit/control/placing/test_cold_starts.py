@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
+from sandberth.core.resources import Resources
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import sandbox_path
+from tests.support.builders import GIB
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
@@ -70,3 +72,24 @@ async def test_no_pod_is_created_and_no_room_held_while_the_record_fails(error):
         del cluster.api.put_sandbox_status
         await asyncio.sleep(30)
         assert cluster.running() == {"box"}
+
+
+@pytest.mark.parametrize("report_phase", [0, 0.03, 0.06])
+@in_virtual_time
+async def test_warm_pod_does_not_give_way_to_a_waiter_that_can_claim_it(report_phase):
+    spec = a_spec(memory="9Gi", limit="32Gi")
+    async with virtual_cluster() as cluster:
+        await asyncio.sleep(report_phase)
+        cluster.add_node("a")
+        cluster.add_pool("team", spec, ready=1)
+        await asyncio.sleep(5)
+        cluster.background["a"] = Resources(0, 14 * GIB)
+        await asyncio.sleep(20)
+        cluster.submit("team", "box", spec)
+        await asyncio.sleep(5)
+        assert not cluster.running()
+
+        cluster.background.clear()
+        await asyncio.sleep(15)
+
+        assert "warm start" in cluster.message_of("team", "box")

@@ -66,6 +66,7 @@ class Claims:
         placement = work.status.placement or Decision()
         is_cold_start_recorded = (placement.cold_attempt or 0) > placement.attempt
         if is_cold_start_recorded:
+            claim.awaits_warm_pod = False
             return None
         if claim.hit is not None and claim.hit_version == work.seen.resource_version:
             # Keep the warm Pod chosen earlier, because the request that writes this choice to the Sandbox's status got
@@ -73,10 +74,13 @@ class Claims:
             return claim.hit
         claim.forget_hit()
         self._state.warm.release(work.uid)
-        return await self._choose_pod(work, requirements, excluded)
+        found = await self._choose_pod(work, requirements, excluded)
+        claim.awaits_warm_pod = isinstance(found, Miss) and found.reason is MissReason.NO_READY_POD
+        return found
 
     async def record_cold_start(self, work: Work, miss: Miss) -> None:
         """Count a miss. If the pool could have served the Sandbox, rule out a claim for this attempt."""
+        work.notes.claim.awaits_warm_pod = False
         self._count_miss(work, miss)
         if miss.reason not in {MissReason.NO_READY_POD, MissReason.CLAIM_REJECTED}:
             return
