@@ -141,8 +141,8 @@ class Scorer:
             offer = Offer(dict.fromkeys(names), is_usable)
             return choose(replace(request, offer=offer))
 
-        decision = choose_among(preferred, is_untainted)
-        if decision.chosen is None:
+        decision = choose_among(preferred or offered, is_untainted)
+        if decision.chosen is None and preferred:
             decision = choose_among(offered, is_untainted)
         if decision.chosen is None:
             decision = choose_among(offered, lambda _: True)
