@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from sandberth.core.resources import Resources
+from sandberth.kube import names
 from sandberth.kube.api.kubeconfig import StaticToken
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.kubelet import Kubelet, KubeletError, kubelet_access, read_pods, read_running, read_usage
@@ -347,3 +348,16 @@ def test_system_cpu_is_what_the_node_uses_beyond_its_pods(of_pods, expected):
     summary["node"]["systemContainers"] = [{"name": "pods", "cpu": {"usageNanoCores": of_pods}}]
 
     assert read_usage(json.dumps(summary).encode()).system_cpu == expected
+
+
+@pytest.mark.parametrize(("is_claimed", "expected"), [(True, "box.1"), (False, None)])
+def test_claimed_pod_has_the_attempt_of_its_sandbox_although_the_kubelet_still_names_its_pool(is_claimed, expected):
+    pod = a_pod_document("warm", sandbox_uid="box")
+    metadata = pod["metadata"]
+    metadata["ownerReferences"][0] |= {"kind": names.SANDBOXPOOL_KIND, "uid": "pool"}
+    if is_claimed:
+        metadata["annotations"][names.CLAIMED_ANNOTATION] = metadata["uid"]
+
+    (facts,) = read_pods(json.dumps(a_pod_list(pod)).encode()).pods
+
+    assert facts.attempt_id == expected

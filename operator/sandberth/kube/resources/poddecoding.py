@@ -196,16 +196,16 @@ def _controller(metadata: PodMetadata) -> PodOwner | None:
         return None
     # A Pod that started cold has its Sandbox's name. If it has another name and was not claimed, somebody has copied
     # the Pod along with its owner reference, and the copy must not count as the Sandbox's Pod.
-    return owner if owner.name == metadata.name or _is_claimed(metadata) else None
+    return owner if owner.name == metadata.name or is_claimed(metadata) else None
 
 
-def _is_claimed(metadata: PodMetadata) -> bool:
+def is_claimed(metadata: PodMetadata) -> bool:
     annotations = metadata.annotations or {}
     return annotations.get(names.CLAIMED_ANNOTATION) == metadata.uid
 
 
 def _claimed(sandbox: PodOwner, metadata: PodMetadata) -> Claimed | None:
-    if not _is_claimed(metadata):
+    if not is_claimed(metadata):
         return None
     labels = metadata.labels or {}
     annotations = metadata.annotations or {}
