@@ -138,6 +138,8 @@ class KeptRoom:
                 continue
             if not waiter.may_keep or now_s - waiter.since_s < KEEP_AFTER_SECONDS:
                 continue
+            if asker.requirements.warm and not self.has_node(waiter.uid):
+                continue  # A warm Pod overtakes nobody, so it must not start the timeout.
             if not self._may_keep(waiter, node) or not _can_ever_fit(node, waiter, parameters, now_s):
                 continue
             node_with_waiter = _with_waiter(node, waiter, parameters)
