@@ -135,7 +135,7 @@ LIMITS = [
     Limit(totals_hide_a_busy_pool, twins.with_a_pool, nobody_starts_later, 139),
     Limit(totals_mix_two_kinds, twins.with_a_pool, nobody_starts_later, 167),
     Limit(totals_mix_two_kinds, twins.with_a_pool, no_more_are_lost, 101),
-    Limit(node_is_held_in_vain_beside_a_stream, twins.with_a_pool, nobody_starts_later, 12),
+    Limit(node_is_held_in_vain_beside_a_stream, twins.with_a_pool, nobody_starts_later, 112),
     Limit(totals_hide_foreign_memory, twins.with_another_node, no_more_are_lost, 32),
     Limit(ceiling_changes_beside_a_busy_pool, twins.with_a_flag_set_late, same_pods_in_the_end, 276),
 ]
