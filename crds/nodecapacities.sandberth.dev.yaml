@@ -20,17 +20,19 @@ spec:
     subresources:
       status: {}
     additionalPrinterColumns:
-    - {name: Schedulable, type: string, jsonPath: '.status.conditions[?(@.type=="Schedulable")].status', description: Whether the node accepts Sandboxes}
-    - {name: CPU, type: string, jsonPath: .status.report.capacity.cpu, description: CPU of the node}
+    - {name: Schedulable, type: string, jsonPath: '.status.conditions[?(@.type=="Schedulable")].status', description: Whether the node accepts Sandboxes without tolerations}
+    # The first match is shown, so the report fills in for an older operator.
+    - {name: CPU, type: string, jsonPath: ".status['view','report'].capacity.cpu", description: Allocatable CPU of the node}
     - {name: Allocated, type: string, jsonPath: .status.report.allocated.cpu, description: Allocated CPU in the last report}
     - {name: Accounted, type: string, jsonPath: .status.view.accounted.cpu, description: CPU that placement counts for the node}
     - {name: Used, type: string, jsonPath: .status.report.used.cpu, description: CPU usage in the last report}
     - {name: Sandboxes, type: integer, jsonPath: .status.view.sandboxes, description: Sandboxes on the node}
     - {name: In-progress, type: integer, jsonPath: .status.view.inProgress, description: Sandboxes being created on the node}
     - {name: Report age, type: date, jsonPath: .status.report.reportedAt, description: Time since the last report}
-    - {name: Reason, type: string, priority: 1, jsonPath: '.status.conditions[?(@.type=="Schedulable")].reason', description: Why the node is or is not schedulable}
-    - {name: Memory, type: string, priority: 1, jsonPath: .status.report.capacity.memory, description: Memory of the node}
+    - {name: Reason, type: string, jsonPath: '.status.conditions[?(@.type=="Schedulable")].reason', description: Why the node is or is not schedulable}
+    - {name: Memory, type: string, priority: 1, jsonPath: ".status['view','report'].capacity.memory", description: Allocatable memory of the node}
     - {name: Unconfirmed, type: integer, priority: 1, jsonPath: .status.view.unconfirmed, description: Sandboxes created since the last report}
+    - {name: Used-memory, type: string, jsonPath: .status.report.used.memory, description: Memory usage in the last report}
     schema:
       openAPIV3Schema:
         description: >-
@@ -150,6 +152,13 @@ spec:
                 x-kubernetes-map-type: atomic
                 required: [accounted]
                 properties:
+                  capacity:
+                    description: Allocatable resources of the Node, which placement uses. Those in the report can be outdated.
+                    type: object
+                    required: [cpu, memory]
+                    properties:
+                      cpu: {description: CPUs as a quantity., type: string, maxLength: 64}
+                      memory: {description: Bytes of memory as a quantity., type: string, maxLength: 64}
                   accounted:
                     description: Resources that placement accounts for on the node, according to the accounting mode.
                     type: object

@@ -65,6 +65,23 @@ spec:
         summary: Sandboxes find no node ({{ $labels.reason }}).
         description: The longest wait is {{ $value | humanizeDuration }}.
         runbook_url: docs/runbook.md#sandberthnoroom
+    - alert: SandberthPodsRefused
+      # This counts them, because clients that give up and try again keep the longest wait short.
+      expr: max by (reason) (sandberth_sandboxes_waiting{reason=~"RefusedByPolicy|NetworkPolicyMissing"}) > 0
+      for: 10m
+      labels: {severity: warning}
+      annotations:
+        summary: The Pods of Sandboxes are being refused ({{ $labels.reason }}).
+        description: "{{ $value }} Sandboxes wait because of a policy, a webhook or a missing permission. The operator's log quotes the error."
+        runbook_url: docs/runbook.md#sandberthpodsrefused
+    - alert: SandberthQuotaExceeded
+      expr: max(sandberth_sandboxes_waiting{reason="QuotaExceeded"}) > 0
+      for: 10m
+      labels: {severity: info}
+      annotations:
+        summary: Sandboxes wait for a ResourceQuota.
+        description: "{{ $value }} Sandboxes wait. The operator's log names the namespace and the quota."
+        runbook_url: docs/runbook.md#sandberthquotaexceeded
     - alert: SandberthPlacementSlow
       expr: histogram_quantile(0.99, sum by (le) (rate(sandberth_placement_seconds_bucket[10m]))) > 0.025
       for: 10m
@@ -100,6 +117,14 @@ spec:
         runbook_url: docs/runbook.md#sandberthimbalance
   - name: sandberth.nodes
     rules:
+    - alert: SandberthNodeUnreachable
+      expr: max by (node) (sandberth_node_sandboxes) > 0 and max by (node) (sandberth_node_ready) == 0
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: Node {{ $labels.node }} is not ready, and has Sandboxes.
+        description: "{{ $value }} Sandboxes are unreachable, and get no new Pods until the node is declared dead."
+        runbook_url: docs/runbook.md#sandberthnodeunreachable
     - alert: SandberthReportsStale
       expr: |-
         sum(max by (freshness) (sandberth_node_reports{freshness=~"Stale|NoReport"}))
@@ -108,7 +133,7 @@ spec:
       labels: {severity: warning}
       annotations:
         summary: Many nodes do not report.
-        description: "{{ $value | humanizePercentage }} of the nodes have no usable report; they are fallback nodes, and their load is estimated."
+        description: "{{ $value | humanizePercentage }} of the nodes have a stale report or none; they are fallback nodes, and their load is estimated."
         runbook_url: docs/runbook.md#sandberthreportsstale
     - alert: SandberthCpuSaturated
       expr: count(max by (node) (avg_over_time(sandberth_node_cpu_saturated[10m])) > 0.75) > 0

@@ -11,14 +11,13 @@ from sandberth.control.cache.cachedsandbox import NEW
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.flags import FlagSource
 from sandberth.control.cache.phases import PhaseCounts
-from sandberth.control.dashboard.history import shares_of
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.evenness import evenness
 from sandberth.core.nodes.report import Freshness
+from sandberth.core.placement.spread import cpu_spread
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.names import Phase, PlacedReason
 
@@ -60,9 +59,9 @@ class Gauges(Collector):
         reasons = [reason.value for reason in PlacedReason if reason not in not_waiting]
         counts = dict.fromkeys(reasons, 0)
         longest_waits = dict.fromkeys(reasons, 0.0)
-        for reason, count, longest in self.phase_counts.waiting():
-            counts[reason] = count
-            longest_waits[reason] = longest
+        for group in self.phase_counts.waiting():
+            counts[group.reason] = counts.get(group.reason, 0) + group.sandboxes
+            longest_waits[group.reason] = max(longest_waits.get(group.reason, 0.0), group.longest_seconds)
         yield _labeled_gauge(
             "sandberth_sandboxes_waiting",
             "Pending Sandboxes, by the reason of their condition Placed.",
@@ -161,16 +160,16 @@ class Gauges(Collector):
         )
 
     def _imbalance(self) -> Iterator[Metric]:
-        balance = evenness(counts=(), fractions=shares_of(self.state.fleet))  # No metric compares Sandbox counts.
+        spread = cpu_spread(self.state.fleet.nodes.values(), self.state.flags.parameters)
         yield _gauge(
             "sandberth_imbalance_cv",
-            "Coefficient of variation of the allocated CPU share of schedulable nodes.",
-            balance.cv_allocated,
+            "Coefficient of variation of the share of CPU that equally tainted nodes hold.",
+            spread.cv,
         )
         yield _gauge(
             "sandberth_imbalance_max_over_mean",
             "The fullest node's share of CPU over the mean share; 1 if all are equal.",
-            balance.max_over_mean,
+            spread.max_over_mean,
         )
 
     def _problems(self) -> Iterator[Metric]:

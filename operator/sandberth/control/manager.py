@@ -34,6 +34,7 @@ from sandberth.control.nodes.metrics import exposition
 from sandberth.control.pools.controller import PoolController
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.sandboxes.events import report_long_waits
+from sandberth.control.sandboxes.waitlog import WaitLog
 from sandberth.control.scheduling.quotapoller import QuotaPoller
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
@@ -287,9 +288,11 @@ class Operator:
             await asyncio.sleep(_HEALTH_REVIEW_INTERVAL_SECONDS)
 
     async def _send_events(self) -> None:
-        """Send due Events once a second, in a separate task so that failures delay nothing else."""
+        """Log waits and send due Events once a second, in a separate task so that failures delay nothing else."""
+        wait_log = WaitLog()
         while True:
             try:
+                wait_log.update(self._phase_counts.waiting(), self.state.now_s())
                 report_long_waits(self.state, self._phase_counts)
                 await self.state.events.post(self.state.api, self.state.metrics, self.state.now_s())
             except Exception:  # An Event that cannot be sent must not stop the operator.
@@ -313,7 +316,7 @@ class Operator:
         return pod_name
 
     def _queues(self) -> Queues:
-        return Queues(queued=len(self.sandboxes.queue), waiting=len(self.sandboxes.waits.for_node))
+        return Queues(queued=len(self.sandboxes.queue), waiting=list(self._phase_counts.waiting()))
 
     # --- probes and metrics ---
 

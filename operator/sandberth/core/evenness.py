@@ -16,6 +16,11 @@ def coefficient_of_variation(values: Sequence[float]) -> float:
     return math.sqrt(variance) / mean
 
 
+def max_over_mean(values: Sequence[float]) -> float:
+    mean = math.fsum(values) / len(values) if values else 0.0
+    return max(values) / mean if mean else 1.0
+
+
 @dataclass(frozen=True, slots=True)
 class Evenness:
     """Describes the spread of load over all nodes that are up.
@@ -30,9 +35,8 @@ class Evenness:
 
 
 def evenness(counts: Sequence[int], fractions: Sequence[float]) -> Evenness:
-    mean = math.fsum(fractions) / len(fractions) if fractions else 0.0
     return Evenness(
         cv_count=coefficient_of_variation(counts),
         cv_allocated=coefficient_of_variation(fractions),
-        max_over_mean=max(fractions) / mean if mean else 1.0,
+        max_over_mean=max_over_mean(fractions),
     )

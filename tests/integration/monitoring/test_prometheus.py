@@ -2,7 +2,6 @@
 
 import json
 import re
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -14,26 +13,15 @@ from tests.integration.support.applying import an_image_spec
 from tests.integration.support.harness import Objects, OperatorProgram, wait_for
 from tests.integration.support.manual_reporter import ManualReporter
 from tests.integration.support.node_group import NodeGroup
-from tests.integration.support.prometheus import program, prometheus
+from tests.integration.support.prometheus import COMPONENT, ROOT, RULES, prometheus, promtool
 from tests.support.exposition import labels_by_metric, value_of
 
 pytestmark = pytest.mark.integration
 
-ROOT = Path(__file__).parents[3]
-COMPONENT = ROOT / "manifests/components/monitoring"
-RULES: dict[str, Any] = yaml.safe_load((COMPONENT / "prometheusrule.yaml").read_text())["spec"]
 ALERTS = {rule["alert"]: rule["expr"] for group in RULES["groups"] for rule in group["rules"]}
 PANELS = [panel for panel in json.loads((COMPONENT / "dashboard.json").read_text())["panels"] if panel["type"] != "row"]
 SELECTOR = re.compile(r"(?:sandberth|process)_[a-z_]+(?:\{[^}]*\})?")
 VARIABLES = {"$__rate_interval": "10s", "$__range": "1m", "$node": ".*"}
-
-
-def promtool(*arguments: str, text: str = "") -> str:
-    done = subprocess.run(
-        [program("promtool"), *arguments], input=text, capture_output=True, text=True, check=False, timeout=60
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout + done.stderr
 
 
 @pytest.fixture
@@ -153,6 +141,32 @@ FIRING: dict[str, tuple[dict[str, str], int, int, dict[str, str]]] = {
         10,
         11,
         {"severity": "warning", "reason": "NoEligibleNode"},
+    ),
+    "SandberthPodsRefused": (
+        {
+            'sandberth_sandboxes_waiting{reason="RefusedByPolicy"}': "0x4 3x20",
+            'sandberth_sandboxes_waiting{reason="QuotaExceeded"}': "9x24",
+        },
+        14,
+        16,
+        {"severity": "warning", "reason": "RefusedByPolicy"},
+    ),
+    "SandberthQuotaExceeded": (
+        {'sandberth_sandboxes_waiting{reason="QuotaExceeded"}': "0x4 3x20"},
+        14,
+        16,
+        {"severity": "info"},
+    ),
+    "SandberthNodeUnreachable": (
+        {
+            'sandberth_node_ready{node="used"}': "1x4 0x20",
+            'sandberth_node_sandboxes{node="used"}': "20x24",
+            'sandberth_node_ready{node="empty"}': "0x24",
+            'sandberth_node_sandboxes{node="empty"}': "0x24",
+        },
+        9,
+        11,
+        {"severity": "warning", "node": "used"},
     ),
     "SandberthReportsStale": (
         {

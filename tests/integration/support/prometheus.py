@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -19,6 +20,10 @@ import yaml
 from sandberth.lab.cluster.places import cache_directory
 from tests.integration.support.harness import wait_for
 
+ROOT = Path(__file__).parents[3]
+COMPONENT = ROOT / "manifests/components/monitoring"
+RULES: dict[str, Any] = yaml.safe_load((COMPONENT / "prometheusrule.yaml").read_text())["spec"]
+
 
 def program(name: str) -> str:
     """Return the path of `prometheus` or `promtool`. If it is missing, fail in CI and skip the test elsewhere."""
@@ -29,6 +34,33 @@ def program(name: str) -> str:
     if os.environ.get("CI"):
         pytest.fail(reason)
     pytest.skip(reason)
+
+
+def promtool(*arguments: str, text: str = "") -> str:
+    done = subprocess.run(
+        [program("promtool"), *arguments], input=text, capture_output=True, text=True, check=False, timeout=60
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def assert_alerts(exposition: str, expected: set[str], folder: Path) -> None:
+    """Have promtool check that just these alerts fire if the metrics stay as they are for 40 minutes."""
+    samples = re.findall(r"^(sandberth_.*) (\S+)$", exposition, re.MULTILINE)
+    query = {
+        "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
+        "eval_time": "40m",
+        "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1} for alert in expected],
+    }
+    case = {
+        "interval": "4m",
+        "input_series": [{"series": series, "values": f"{float(value):f}+0x10"} for series, value in samples],
+        "promql_expr_test": [query],
+    }
+    (folder / "rules.yml").write_text(json.dumps(RULES))
+    tests = folder / "tests.yml"
+    tests.write_text(json.dumps({"rule_files": ["rules.yml"], "evaluation_interval": "4m", "tests": [case]}))
+    promtool("test", "rules", str(tests))
 
 
 class Prometheus:

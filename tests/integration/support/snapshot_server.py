@@ -36,6 +36,8 @@ def a_row(name: str, **fields: Any) -> list[Any]:
         "schedulable": "Schedulable",
         "warm": 0,
         "warm_cpu": 0,
+        "dedicated": False,
+        "message": "",
         **fields,
     }
     return [row[field] for field in FIELDS]
@@ -81,6 +83,8 @@ def a_snapshot(*rows: list[Any], **fields: Any) -> Snapshot:
         "nodes": {"fields": list(FIELDS), "rows": list(rows)},
         "ignoredFlags": [],
         "pools": [],
+        "waiting": {},
+        "problems": [],
         "placements": [],
         **fields,
     }

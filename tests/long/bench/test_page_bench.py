@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from sandberth.control.dashboard.history import MAX_SAMPLES as POINTS
-from sandberth.control.dashboard.history import shares_of, spread_of
 from sandberth.control.dashboard.pagedata import Queues, ServingProcess, snapshot
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.telemetry.decisions import MAX_ENTRIES, DecisionLog
 from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.spread import cpu_spread
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
 from sandberth.kube.resources.sandbox import Candidate, Decision
@@ -57,9 +57,9 @@ def composer(fleet: Fleet, decisions: DecisionLog, rows: Rows) -> Callable[[], b
     def compose() -> bytes:
         moment: dict[str, Any] = snapshot(
             process,
-            queues=Queues(0, 0),
+            queues=Queues(),
             rows=rows.build(fleet, overcommit_percent=400, now_s=NOW_S),
-            spread=spread_of(shares_of(fleet)),
+            spread=cpu_spread(fleet.nodes.values(), Flags().parameters),
             history=[0.1234] * POINTS,
             flags=Flags(),
             flag_defaults=Flags(),
@@ -96,7 +96,7 @@ def test_speed_of_building_a_dashboard_update_with_an_empty_cache(
 
 def test_speed_of_sampling_node_load_for_the_dashboard_history(benchmark: Any, fleet: Fleet) -> None:
     """The operator samples the node load every five seconds while the dashboard is enabled, even without viewers."""
-    benchmark(lambda: spread_of(shares_of(fleet)))
+    benchmark(lambda: cpu_spread(fleet.nodes.values(), Flags().parameters))
 
 
 def test_speed_of_adding_a_placement_decision_to_the_dashboard_log(benchmark: Any) -> None:

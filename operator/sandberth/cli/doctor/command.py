@@ -57,6 +57,7 @@ def examine_installation(
     from sandberth.cli.doctor.checks.reading import read_installation, read_live_pods  # noqa: PLC0415
     from sandberth.cli.doctor.checks.rollouts import check_rollouts  # noqa: PLC0415
     from sandberth.cli.doctor.checks.shipped import shipped  # noqa: PLC0415
+    from sandberth.core.nodes.constraints import PodToleration  # noqa: PLC0415
 
     wanted = shipped(namespace)
     labels = labels_of(",".join(node_selector or ()))
@@ -64,7 +65,7 @@ def examine_installation(
 
     async def question(client: "Client") -> list["Finding"]:
         installation = await read_installation(client, namespace, wanted)
-        found = examine(installation, wanted, datetime.now(UTC))
+        found = examine(installation, wanted, datetime.now(UTC), [PodToleration(**each) for each in tolerated])
         found += check_rollouts(installation, await read_live_pods(client, namespace))
         nodes = installation.nodes
         if installation.local_pids:

@@ -225,12 +225,9 @@ def _row(flag: Mapping[str, Any]) -> tuple[Cell, ...]:
 
 
 def _reading(state: StoredFlags) -> "Reading":
-    from sandberth.flags import read_configmap  # noqa: PLC0415
+    from sandberth.kube.resources.effectiveflags import effective_flags  # noqa: PLC0415
 
-    # The last good value of an invalid flag decides whether the flags that need it are active.
-    published = read_configmap({"data": state.last_good}, installed_lines=state.backup_lines)
-    last_good = published.flags if state.last_good else None
-    return read_configmap(state.body, last_good, installed_lines=state.backup_lines)
+    return effective_flags(state.body, state.last_good, state.backup_lines)
 
 
 @app.command("set")
@@ -355,6 +352,7 @@ async def _write_changes(
     """Apply changes to the flags ConfigMap, creating it if needed. Return the state before the change."""
     from sandberth.kube.api.errors import ApiError  # noqa: PLC0415
     from sandberth.kube.api.paths import configmap_path  # noqa: PLC0415
+    from sandberth.kube.resources.flagresets import unset_annotation  # noqa: PLC0415
 
     params = {"dryRun": "All"} if dry_run else {}
     path = configmap_path(namespace, names.FLAGS_CONFIGMAP)
@@ -373,6 +371,7 @@ async def _write_changes(
                 # Send the resourceVersion as a precondition, so that the command prints the flag value that it really
                 # replaced.
                 metadata["resourceVersion"] = state.body["metadata"]["resourceVersion"]
+                metadata["annotations"] = annotations | unset_annotation(state.body, data)
                 patch: dict[str, Any] = {"metadata": metadata, "data": data}
                 if state.body.get("binaryData"):  # A ConfigMap must not have the same key in data and binaryData.
                     patch["binaryData"] = dict.fromkeys(data)
@@ -424,9 +423,9 @@ async def _state(client: "Client", namespace: str) -> StoredFlags:
 
 
 async def _read_configmaps(client: "Client", namespace: str) -> StoredFlags:
-    from sandberth.cli.flags.lastgood import read_last_good  # noqa: PLC0415
     from sandberth.kube.api.errors import ApiError  # noqa: PLC0415
     from sandberth.kube.api.installedflags import read_backup  # noqa: PLC0415
+    from sandberth.kube.api.lastgood import read_last_good  # noqa: PLC0415
     from sandberth.kube.api.paths import configmap_path  # noqa: PLC0415
 
     try:

@@ -97,6 +97,8 @@ def show_top(
     report. If there are pools, they are listed, and WARM counts their unclaimed Pods. With a target load, STATUS marks
     the spare nodes, which are used only if no other can serve.
 
+    Dedicated nodes are scored for a Sandbox that tolerates their taints. The CV compares only equally tainted nodes.
+
     Example: sandberth top --cpu 2 --memory 4Gi --sort score
 
     Example: sandberth top --watch --selector topology.kubernetes.io/zone=a
@@ -150,7 +152,7 @@ class NodeTable:
         document = {
             "nodes": [_entry(row) for row in rows],
             "pools": [pool._asdict() for pool in _pools(snapshot)],
-            "summary": _summary(rows),
+            "summary": _summary(snapshot, rows),
             "flags": snapshot.state.flags.in_force(),
         }
         print_answer(self._output, (), (), document, (f"node/{row.name}" for row in rows))
@@ -175,7 +177,7 @@ class NodeTable:
             *table_lines(columns, cells, wide=self._output is Output.WIDE),
             "",
             *([*table_lines(_POOL_COLUMNS, pools), ""] if pools else ()),
-            _summary_line(rows),
+            _summary_line(snapshot, rows),
             _flags_line(snapshot),
         ]
 
@@ -214,10 +216,9 @@ def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:
     def memory(amount: "Resources") -> str:
         return bytes_text(amount.memory_bytes, in_unit_of=_GIBIBYTE)
 
-    status_style = "" if row.reason == "Schedulable" else "yellow" if row.is_schedulable else "red"
     return (
         row.name,
-        Styled(f"{row.reason},Spare" if row.is_spare else row.reason, status_style),
+        _status(row),
         str(row.sandboxes),
         *((str(row.warm), cores_text(row.warm_cpu_millicores)) if warm else ()),
         Styled(row.rejection or "", "red") if row.score is None else f"{row.score:.4f}",
@@ -238,6 +239,18 @@ def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:
     )
 
 
+def _status(row: "NodeRow") -> Cell:
+    words = [row.reason]
+    if row.is_stale and row.reason != "Stale":
+        words.append("Stale")
+    if row.is_spare:
+        words.append("Spare")
+    text = ",".join(words)
+    if not row.is_schedulable and not row.is_dedicated:
+        return Styled(text, "red")
+    return Styled(text, "" if row.freshness == "Fresh" else "yellow")
+
+
 def _age(row: "NodeRow") -> Cell:
     if row.report_age_seconds is None:
         return None
@@ -252,33 +265,42 @@ def _bar(figure: float, most: float) -> str:
     return "#" * bar_length(figure, most, _BAR)
 
 
-def _summary(rows: "list[NodeRow]") -> dict[str, Any]:
-    from sandberth.cli.inspection.analysis.nodes import evenness_of  # noqa: PLC0415
+def _summary(snapshot: "ClusterSnapshot", rows: "list[NodeRow]") -> dict[str, Any]:
+    from sandberth.core.placement.spread import cpu_spread, spread_of  # noqa: PLC0415
 
-    even = evenness_of(rows)
+    by_name = {row.name: row for row in rows}
+    nodes = list(snapshot.fleet.by_names(by_name))
+    held = cpu_spread(nodes, snapshot.parameters)
+    sandboxes = spread_of(nodes, snapshot.parameters, lambda node: node.account.sandboxes)
+    accounted = spread_of(nodes, snapshot.parameters, lambda node: by_name[node.facts.name].load_fraction)
     counts = [row.sandboxes for row in rows]
     return {
         "nodes": len(rows),
         "schedulable": sum(row.is_schedulable for row in rows),
+        "dedicated": sum(row.is_dedicated for row in rows),
         "spare": sum(row.is_spare for row in rows),
         "sandboxes": sum(counts),
         "warm": sum(row.warm for row in rows),
         "unconfirmed": sum(row.unconfirmed_count for row in rows),
         "mostSandboxes": max(counts, default=0),
-        "cvSandboxes": round(even.cv_count, 4),
-        "cvAccounted": round(even.cv_allocated, 4),
-        "maxOverMeanAccounted": round(even.max_over_mean, 4),
+        "cvSandboxes": round(sandboxes.cv, 4),
+        "cvAccounted": round(accounted.cv, 4),
+        "maxOverMeanAccounted": round(accounted.max_over_mean, 4),
+        "cvHeld": round(held.cv, 4),
+        "maxOverMeanHeld": round(held.max_over_mean, 4),
     }
 
 
-def _summary_line(rows: "list[NodeRow]") -> str:
-    found = _summary(rows)
+def _summary_line(snapshot: "ClusterSnapshot", rows: "list[NodeRow]") -> str:
+    found = _summary(snapshot, rows)
+    working = found["schedulable"] + found["dedicated"]
+    dedicated = f" ({found['dedicated']} with a toleration)" if found["dedicated"] else ""
     spare = f", {found['spare']} spare" if found["spare"] else ""
     return (
-        f"{counted(found['nodes'], 'node')}, {found['schedulable']} schedulable{spare}; "
+        f"{counted(found['nodes'], 'node')}, {working} schedulable{dedicated}{spare}; "
         f"{counted(found['sandboxes'], 'Sandbox', 'Sandboxes')}, at most {found['mostSandboxes']} on a node, "
-        f"CV {found['cvSandboxes']:.3f}; share of CPU accounted: "
-        f"CV {found['cvAccounted']:.3f}, max/mean {found['maxOverMeanAccounted']:.2f}"
+        f"CV {found['cvSandboxes']:.3f}; share of CPU held: "
+        f"CV {found['cvHeld']:.3f}, max/mean {found['maxOverMeanHeld']:.2f}"
     ) + (f"; {counted(found['warm'], 'warm Pod')}" if found["warm"] else "")
 
 
@@ -308,6 +330,7 @@ def _entry(row: "NodeRow") -> dict[str, Any]:
         "name": row.name,
         "schedulable": row.is_schedulable,
         "reason": row.reason,
+        "dedicated": row.is_dedicated,
         "spare": row.is_spare,
         "allocatable": {**(amounts(row.allocatable) or {}), "pods": row.allocatable_pods},
         "overcommitPercent": row.overcommit_percent,

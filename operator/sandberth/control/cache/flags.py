@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -26,6 +27,7 @@ from sandberth.kube.api.installedflags import data_as_lines, read_optional_confi
 from sandberth.kube.api.paths import configmap_path
 from sandberth.kube.api.restores import check_version, read_despite_lag
 from sandberth.kube.resources.flagedits import edited_flags
+from sandberth.kube.resources.flagresets import deliberately_unset
 from sandberth.kube.resources.misplacedflags import Misplaced, misplaced_flags, misplaced_in_backup, status_edit_message
 
 LOG = logging.getLogger(__name__)
@@ -118,6 +120,9 @@ class FlagSource:
         self.installed_lines = annotations_of(body).get(INSTALLED_ANNOTATION, self.installed_lines)
         last_good = self._state.flags if self.is_read else None
         reading = read_configmap(body, last_good, installed_lines=self.installed_lines)
+        unset = deliberately_unset(self.configmap, body)
+        reading = replace(reading, returned=tuple(key for key in reading.returned if key not in unset))
+        _log_changes(last_good, reading.flags)
         if reading.defaults != self._reading.defaults:
             self._edited = {}
         self._reading = reading
@@ -128,7 +133,6 @@ class FlagSource:
         self.problem_counts = {names.INVALID_FLAG: len(reading.problems), _UNKNOWN_FLAG: len(reading.unknown)}
         self._report_problems(body, reading)
         if reading.flags != self._state.flags:
-            LOG.info("Effective flags: %s", reading.flags.in_force())
             self._state.flags = reading.flags
             self._update_metric(reading.flags)
             self._changed()
@@ -187,6 +191,17 @@ class FlagSource:
         self._state.metrics.flag.clear()
         for key, value in flags.in_force().items():
             self._state.metrics.flag.labels(key, value).set(1)
+
+
+def _log_changes(old: Flags | None, new: Flags) -> None:
+    after = new.in_force()
+    if old is None:
+        LOG.info("Effective flags: %s", after)
+        return
+    before = old.in_force()
+    changes = [f"{key}: {before[key]} -> {value}" for key, value in after.items() if value != before[key]]
+    if changes:
+        LOG.info("Flags changed: %s", ", ".join(changes))
 
 
 def _warnings_about_places(misplaced: Iterable[Misplaced]) -> list[_Warning]:

@@ -6,10 +6,45 @@ The counts are updated at each change, so reading them does not iterate over San
 from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import islice
+from typing import NamedTuple
+
+from pydantic import ValidationError
 
 from sandberth.control.cache.cachedsandbox import CachedSandbox
+from sandberth.core.wording import counted
+from sandberth.kube.names import PlacedReason, SandboxCondition
 
 _MAX_OVERDUE_PER_REASON = 10
+
+
+class WaitingGroup(NamedTuple):
+    """The Pending Sandboxes of one namespace that wait for one reason."""
+
+    reason: str
+    namespace: str
+    sandboxes: int
+    longest_seconds: float
+    oldest: CachedSandbox
+
+    def describe(self) -> str:
+        """Return the sentence for the log and the dashboard, with the oldest Sandbox's message as an example."""
+        subject = counted(self.sandboxes, "Sandbox waits", "Sandboxes wait")
+        return f"{subject} in namespace {self.namespace} ({self.reason}); {self.oldest.name}: {self._example()}"
+
+    def _example(self) -> str:
+        elsewhere = "its condition Placed says why"
+        if self.reason == PlacedReason.INVALID_POD:
+            return elsewhere  # That message quotes the spec, which the reader may not be allowed to see.
+        try:
+            condition = self.oldest.parse().status.condition(SandboxCondition.PLACED)
+        except ValidationError:
+            return elsewhere
+        return elsewhere if condition is None else " ".join(condition.message.split())
+
+
+class _Wait(NamedTuple):
+    since_s: float
+    sandbox: CachedSandbox
 
 
 class PhaseCounts:
@@ -21,9 +56,9 @@ class PhaseCounts:
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self.phases: Counter[str] = Counter()
-        # For each reason, maps a Sandbox's UID to the start of its wait, oldest first.
-        self._waits: dict[str, dict[str, float]] = {}
-        # The same for the Sandboxes of any phase that should run but do not, until they get an Event.
+        # For each reason and namespace, the Pending Sandboxes by UID, oldest first.
+        self._waits: dict[tuple[str, str], dict[str, _Wait]] = {}
+        # For each reason, since when the Sandboxes of any phase should have run, until they get an Event.
         self._unreported: dict[str, dict[str, float]] = {}
 
     def apply(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
@@ -42,14 +77,16 @@ class PhaseCounts:
             self.phases[new_phase] += 1
 
     def _update_waits(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
-        old_reason = "" if old is None else old.waiting_reason
         new_reason = "" if new is None else new.waiting_reason
-        if old_reason == new_reason:
-            return
-        if old is not None and old_reason:
-            del self._waits[old_reason][old.uid]
+        if old is not None and old.waiting_reason not in {"", new_reason}:
+            key = (old.waiting_reason, old.namespace)
+            del self._waits[key][old.uid]
+            if not self._waits[key]:
+                del self._waits[key]
         if new is not None and new_reason:
-            self._waits.setdefault(new_reason, {})[new.uid] = self._now_s()
+            waits = self._waits.setdefault((new_reason, new.namespace), {})
+            since_s = waits[new.uid].since_s if new.uid in waits else self._now_s()
+            waits[new.uid] = _Wait(since_s, new)
 
     def _update_unreported(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         old_reason = "" if old is None else old.not_running_reason
@@ -61,12 +98,12 @@ class PhaseCounts:
         if new is not None and new_reason:
             self._unreported.setdefault(new_reason, {})[new.uid] = self._now_s()
 
-    def waiting(self) -> Iterator[tuple[str, int, float]]:
-        """Yield each reason with its number of waiting Sandboxes and longest wait in seconds (0 if none)."""
-        for reason, waits in self._waits.items():
-            oldest_s = next(iter(waits.values()), None)
-            longest_seconds = 0.0 if oldest_s is None else self._now_s() - oldest_s
-            yield reason, len(waits), longest_seconds
+    def waiting(self) -> Iterator[WaitingGroup]:
+        """Yield all Pending Sandboxes that are not suspended, in groups."""
+        now_s = self._now_s()
+        for (reason, namespace), waits in self._waits.items():
+            oldest = next(iter(waits.values()))
+            yield WaitingGroup(reason, namespace, len(waits), now_s - oldest.since_s, oldest.sandbox)
 
     def overdue(self, seconds: float) -> list[tuple[str, str]]:
         """Return (UID, reason) of Sandboxes waiting for `seconds` with no Event yet: the oldest few per reason."""

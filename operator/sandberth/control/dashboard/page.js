@@ -2,12 +2,13 @@
 {
 // Everything that comes from the cluster enters as text (textContent), never as markup.
 const PAGE = matchMedia("(max-width: 44rem)").matches ? 12 : 25, MORE = 100, QUAY_FROM = 13, SILENCE_MS = 5000, RETRY_MS = [500, 1000, 2000, 5000], NOTICE_MS = 60000;
+const WHOLE_SCALE_FROM = .1;  // Below this share of capacity, bars would be too short to compare.
 const $ = id => document.getElementById(id);
 const whole = new Intl.NumberFormat("en", {maximumFractionDigits: 0}), tenths = new Intl.NumberFormat("en", {maximumFractionDigits: 1});
 const byName = new Intl.Collator("en", {numeric: true}).compare;
 const cores = m => tenths.format(m / 1000), percent = x => (x < .0995 ? tenths : whole).format(100 * x) + " %";
 const clock = date => date.toLocaleTimeString("en-GB");
-const STATES = Object.assign(Object.create(null), {Schedulable: ["open", ""], NoReport: ["no report", "warn"], Stale: ["stale report", "warn"], NodeNotReady: ["not ready", "bad"], Cordoned: ["cordoned", "warn"], Tainted: ["tainted", "warn"], Full: ["full", "warn"], Disabled: ["disabled", "warn"]});
+const STATES = Object.assign(Object.create(null), {Schedulable: ["open", ""], NoReport: ["no report", "warn"], Stale: ["stale report", "warn"], NodeNotReady: ["not ready", "bad"], Cordoned: ["cordoned", "warn"], Tainted: ["tainted", "warn"], Full: ["full", "warn"], Disabled: ["disabled", "warn"], StartsFailing: ["starts fail", "bad"]});
 const OPEN = new Set(["Schedulable", "NoReport", "Stale"]);
 let scoring = false;  // the page of `sandberth scores` counts Pods
 const program = () => scoring ? "The scheduler extender" : "The operator", verb = () => scoring ? "bound" : "created";
@@ -26,9 +27,10 @@ function read(table) {
     const n = Object.fromEntries(table.fields.map((field, i) => [field, values[i]]));
     n.limit = n.cpu * n.overcommit_percent / 100; n.held = n.confirmed + n.unconfirmed + n.in_progress;
     n.share = n.limit ? n.held / n.limit : 0;
-    n.open = OPEN.has(n.schedulable);
+    n.open = n.dedicated || OPEN.has(n.schedulable);
     [n.state, n.tone] = STATES[n.schedulable] || [n.schedulable, "warn"];
-    if (n.schedulable === "Schedulable" && n.fresh !== "Reported") [n.state, n.tone] = ["report late", "warn"];
+    if (n.dedicated) [n.state, n.tone] = ["dedicated", ""];
+    if (n.open && n.fresh !== "Reported") [n.state, n.tone] = STATES[n.fresh] || STATES.Stale;
     return n;
   });
 }
@@ -39,8 +41,10 @@ const ORDERS = {
 function scaleEnd(list) {
   if ($("scale").value === "whole") return 1;
   const most = list.reduce((m, n) => n.limit ? Math.max(m, Math.max(n.held, n.reported || 0, n.used || 0) / n.limit) : m, 0);
+  if ($("scale").value === "auto" && most >= WHOLE_SCALE_FROM) return 1;
   return most > 0 ? nice(most) : 1;
 }
+function scaleText(end) { return `${Number((100 * end).toPrecision(3))} %`; }
 function addRow(name) {
   const tr = make("tr"); tr.setAttribute("role", "row");
   const th = make("th", "name", name); th.scope = "row"; th.setAttribute("role", "rowheader");
@@ -71,6 +75,7 @@ function fill(row, n, end) {
   put(row.cells[2], n.memory ? percent(n.memory_held / n.memory) : "–");
   put(row.cells[3], n.memory && n.memory_used !== null ? percent(n.memory_used / n.memory) : "–");
   put(row.cells[4], scoring ? whole.format(n.pods) : whole.format(n.sandboxes) + (n.warm ? ` + ${whole.format(n.warm)} warm` : ""));
+  row.tag.title = n.message;
   put(row.tag, n.state); row.tag.dataset.tone = n.tone; row.tr.classList.toggle("shut", !n.open);
 }
 function drawNodes() {
@@ -86,8 +91,8 @@ function drawNodes() {
   for (const name of gone) { rows.get(name).tr.remove(); rows.delete(name); }
   $("table").hidden = !shown.length; $("no-nodes").hidden = shown.length > 0;
   put($("no-nodes"), nodes.length ? "No node has that in its name or state." : "The cluster has no nodes.");
-  put($("end"), percent(end));
-  put($("track"), `${end === 1 ? "" : `${percent(end)} of `}capacity, with overcommit`);
+  put($("end"), scaleText(end));
+  put($("track"), `${end === 1 ? "" : `${scaleText(end)} of `}capacity, with overcommit`);
   put($("shown"), found.length === nodes.length && shown.length === found.length ? "" : `${whole.format(shown.length)} of ${whole.format(nodes.length)} shown`);
   $("more").hidden = shown.length === found.length; put($("more"), `Show ${Math.min(MORE, found.length - shown.length)} more`);
   drawQuay(end);
@@ -105,7 +110,7 @@ function drawQuay(end) {
   });
   [...$("skyline").children].forEach((path, k) => path.setAttribute("d", paths[k]));
   const fullest = nodes.reduce((a, b) => b.share > a.share ? b : a), emptiest = nodes.reduce((a, b) => b.share < a.share ? b : a);
-  const text = `All ${whole.format(nodes.length)} nodes by name; the top is ${percent(end)} of capacity. Fullest: ${fullest.name}, ${percent(fullest.share)}. Emptiest: ${emptiest.name}, ${percent(emptiest.share)}.`;
+  const text = `All ${whole.format(nodes.length)} nodes by name; the top is ${scaleText(end)} of capacity. Fullest: ${fullest.name}, ${percent(fullest.share)}. Emptiest: ${emptiest.name}, ${percent(emptiest.share)}.`;
   $("skyline").setAttribute("aria-label", text); put($("skyline-text"), text);
 }
 
@@ -205,25 +210,40 @@ function drawPodFigures(pods) {
   put($("sandboxes"), whole.format(nodes.reduce((sum, n) => sum + n.pods, 0))); put($("starting"), `${whole.format(pods.inProgress)} being bound`);
   put($("waiting"), whole.format(latest[0]?.number ?? 0)); put($("waiting-note"), "since this process started");
 }
-function drawSandboxFigures(t) {
+function countsText(counts) {
+  return [...counts].map(([what, count]) => `${whole.format(count)} ${what}`).join(", ");
+}
+function drawProblems(problems) {
+  const list = $("problems");
+  list.hidden = !problems.length;
+  while (list.children.length > problems.length) list.lastElementChild.remove();
+  problems.forEach((text, i) => put(list.children[i] || list.appendChild(make("li")), text));
+}
+function drawNodeFigures() {
+  figure("open", whole.format(nodes.filter(n => n.open).length), ` of ${whole.format(nodes.length)}`);
+  const closed = new Map();
+  for (const n of nodes) if (!n.open) closed.set(n.state, (closed.get(n.state) || 0) + 1);
+  put($("shut"), countsText(closed) || "none is unschedulable");
+}
+function drawSandboxFigures(t, waiting) {
   put($("sandboxes"), whole.format(t.sandboxes));
   const details = [`${whole.format(t.starting)} starting`];
   if (t.queued) details.push(`${whole.format(t.queued)} to reconcile`);
   if (t.zombies) details.push(plural(t.zombies, "zombie"));
   put($("starting"), details.join(", "));
   put($("waiting"), whole.format(t.waiting));
-  put($("waiting-note"), t.waiting ? "no eligible node yet" : "none is waiting");
+  put($("waiting-note"), countsText(Object.entries(waiting)) || "none is waiting");
 }
 function draw(s) {
   scoring = s.process.role === "scoring";
   if (s.process.started !== life) { life = s.process.started; $("entries").replaceChildren(); }
   nodes = read(s.nodes).sort((a, b) => byName(a.name, b.name)); latest = s.placements;
-  const t = s.totals, open = nodes.filter(n => n.open).length, shut = Object.entries(s.schedulable).filter(([why]) => !OPEN.has(why));
-  if (scoring) drawPodFigures(s.pods); else drawSandboxFigures(t);
-  figure("open", whole.format(open), ` of ${whole.format(t.nodes)}`);
-  put($("shut"), shut.map(([why, n]) => `${n} ${(STATES[why] || [why])[0]}`).join(", ") || "none is unschedulable");
+  const t = s.totals;
+  if (scoring) drawPodFigures(s.pods); else drawSandboxFigures(t, s.waiting);
+  drawNodeFigures();
+  drawProblems(s.problems);
   figure("reports", whole.format(t.nodes - s.stale.count), ` of ${whole.format(t.nodes)}`);
-  put($("stale"), s.stale.count ? `missing: ${s.stale.names.slice(0, 3).join(", ")}${s.stale.count > 3 ? " …" : ""}` : "none is missing");
+  put($("stale"), s.stale.count ? `stale or missing: ${s.stale.names.slice(0, 3).join(", ")}${s.stale.count > 3 ? " …" : ""}` : "none is stale");
   const held = nodes.reduce((m, n) => m + n.held, 0), all = nodes.reduce((m, n) => m + n.limit, 0);
   put($("held"), whole.format(Math.round(held / 1000))); put($("limit"), all ? `${percent(held / all)} of ${whole.format(Math.round(all / 1000))}` : "");
   put($("cv"), s.spread.cv === null ? "–" : s.spread.cv.toFixed(3)); put($("peak"), s.spread.maxOverMean === null ? "nothing is placed" : `fullest: ${s.spread.maxOverMean.toFixed(2)} × mean`);

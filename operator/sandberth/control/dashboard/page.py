@@ -8,11 +8,13 @@ import msgspec
 
 from sandberth import __version__
 from sandberth.control.cache.cluster import State
-from sandberth.control.dashboard.history import INTERVAL_SECONDS, ImbalanceHistory, Spread, shares_of, spread_of
+from sandberth.control.dashboard.history import INTERVAL_SECONDS, ImbalanceHistory
 from sandberth.control.dashboard.pagedata import Queues, ServingProcess, scoring_fields, snapshot
 from sandberth.control.dashboard.pools import pool_rows
+from sandberth.control.dashboard.problems import node_problems, waiting_problems
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.dashboard.server import DashboardServer
+from sandberth.core.placement.spread import Spread, cpu_spread
 
 
 class DashboardService:
@@ -34,7 +36,8 @@ class DashboardService:
     async def record_history(self) -> None:
         """Record the load imbalance every five seconds until cancelled, so a newly opened dashboard has a history."""
         while True:
-            self._history.add(self._spread().cv)
+            spread = self._spread()
+            self._history.add(spread.cv if spread.pods else None)
             await asyncio.sleep(INTERVAL_SECONDS)
 
     def compose(self) -> bytes:
@@ -64,6 +67,7 @@ class DashboardService:
             flags=state.flags,
             flag_defaults=state.flag_defaults,
             ignored_flags=state.ignored_flags,
+            problems=node_problems(state.fleet.nodes.values(), now_s) + waiting_problems(queues.waiting),
             entries=state.decisions.newest_first(),
             history_interval_seconds=INTERVAL_SECONDS,
         )
@@ -72,4 +76,4 @@ class DashboardService:
         return msgspec.json.encode(document)
 
     def _spread(self) -> Spread:
-        return spread_of(shares_of(self._state.fleet))
+        return cpu_spread(self._state.fleet.nodes.values(), self._state.flags.parameters)

@@ -9,12 +9,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sandberth.control.dashboard.history import Spread
+from sandberth.control.cache.phases import WaitingGroup
 from sandberth.control.dashboard.pools import PoolRow
 from sandberth.control.dashboard.rows import FIELDS, Row
 from sandberth.control.telemetry.decisions import Entry
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.spread import Spread
 from sandberth.flags import Flags
 from sandberth.kube.names import FreshReason
 
@@ -47,10 +48,10 @@ class ServingProcess:
 
 @dataclass(frozen=True, slots=True)
 class Queues:
-    """How many Sandboxes wait for a worker, and how many for capacity."""
+    """How many Sandboxes wait for a worker, and which ones are Pending."""
 
-    queued: int
-    waiting: int
+    queued: int = 0
+    waiting: Sequence[WaitingGroup] = ()
 
 
 def snapshot(
@@ -66,9 +67,13 @@ def snapshot(
     history_interval_seconds: float,
     pools: Iterable[PoolRow] = (),
     ignored_flags: Iterable[str] = (),
+    problems: Iterable[str] = (),
 ) -> dict[str, Any]:
     """Return a snapshot. Only `stale.names` is truncated, after twenty names."""
     stale = [row.name for row in rows if row.fresh != FreshReason.REPORTED]
+    waiting: Counter[str] = Counter()
+    for group in queues.waiting:
+        waiting[group.reason] += group.sandboxes
     return {
         "process": {
             "version": process.version,
@@ -81,15 +86,17 @@ def snapshot(
             "nodes": len(rows),
             "sandboxes": sum(row.sandboxes for row in rows),
             "starting": sum(row.starting for row in rows),
-            "waiting": queues.waiting,
+            "waiting": waiting.total(),
             "queued": queues.queued,
             "zombies": sum(row.zombies for row in rows),
         },
+        "waiting": dict(waiting.most_common()),
+        "problems": list(problems),
         "schedulable": dict(Counter(row.schedulable for row in rows)),
         "stale": {"count": len(stale), "names": stale[:_MAX_STALE_NAMES]},
         "spread": {
-            "cv": _rounded(spread.cv),
-            "maxOverMean": _rounded(spread.max_over_mean),
+            "cv": round(spread.cv, 4) if spread.pods else None,
+            "maxOverMean": round(spread.max_over_mean, 4) if spread.pods else None,
             "intervalSeconds": history_interval_seconds,
             "history": list(history),
         },
@@ -147,7 +154,3 @@ def _placement(entry: Entry) -> dict[str, Any]:
         ],
         "rejected": decision.rejected,
     }
-
-
-def _rounded(value: float | None) -> float | None:
-    return None if value is None else round(value, 4)

@@ -3,7 +3,7 @@
 from collections.abc import Container
 from typing import NamedTuple
 
-from sandberth.control.nodes.capacities import fresh_reason, schedulable_reason
+from sandberth.control.nodes.conditions import fresh_reason, schedulability_of
 from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.reconciliation import unconfirmed_among
 from sandberth.core.placement.fleet import Fleet, Node
@@ -37,6 +37,8 @@ class Row(NamedTuple):
     warm: int  # The number of warm Pods on the node that no Sandbox has claimed.
     # The CPU of the node's warm Pods. It is already included in the total CPU that the node's Pods occupy.
     warm_cpu: int
+    dedicated: bool  # It works, for Sandboxes that tolerate its taints.
+    message: str  # That of its condition Schedulable, unless it may quote a Sandbox.
 
 
 FIELDS = Row._fields
@@ -106,7 +108,7 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
     age = account.report_age_seconds(now_s)
     used = None if account.report is None else account.report.used
     _, fresh = fresh_reason(account, now_s)
-    _, schedulable = schedulable_reason(node, overcommit_percent, now_s)
+    schedulability = schedulability_of(node, overcommit_percent, now_s)
     return Row(
         name=node.facts.name,
         cpu=allocatable.cpu_millicores,
@@ -124,9 +126,11 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
         zombies=account.reconciliation.zombies,
         report_age_seconds=None if age is None else max(0, int(age)),
         fresh=fresh.value,
-        schedulable=schedulable.value,
+        schedulable=schedulability.reason.value,
         warm=account.warm,
         warm_cpu=account.score.warm_cpu,
+        dedicated=schedulability.needs_only_toleration,
+        message="" if node.health.is_failing else schedulability.message,
     )
 
 

@@ -6,33 +6,23 @@ from datetime import datetime
 from typing import Any
 
 from sandberth.control.cache.cluster import State
+from sandberth.control.nodes.conditions import REPORT_MESSAGES, fresh_reason, is_cpu_saturated, schedulability_of
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.telemetry.events import InvolvedObject
-from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.accounting.reconciliation import unconfirmed_among
 from sandberth.core.errors import SandberthError
-from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.nodes.health import Health
-from sandberth.core.nodes.report import Freshness
 from sandberth.core.placement.fleet import Node
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import capacity_path, node_path
 from sandberth.kube.api.retries import failure_of, pause_after
-from sandberth.kube.names import CpuSaturatedReason, FreshReason, NodeCapacityCondition, SchedulableReason
+from sandberth.kube.names import CpuSaturatedReason, NodeCapacityCondition
 from sandberth.kube.resources.nodecapacity import Amounts, FailingStarts, NodeCapacity, NodeCapacityView
 from sandberth.kube.resources.objects import Condition, next_condition
 
 LOG = logging.getLogger(__name__)
-_SATURATED_CPU_PERCENT = 95
-_REASON_BY_REJECTION = {
-    Rejection.NODE_NOT_READY: SchedulableReason.NODE_NOT_READY,
-    Rejection.CORDONED: SchedulableReason.CORDONED,
-    Rejection.DISABLED: SchedulableReason.DISABLED,
-    Rejection.NO_ALLOCATABLE_CPU: SchedulableReason.FULL,
-}
 
 
 class Capacities:
@@ -42,6 +32,7 @@ class Capacities:
         self._state = state
         self._errors: dict[str, int] = {}
         self._deleted: dict[str, NodeCapacity] = {}
+        self._crd_keeps_capacity = True  # An older one drops that field of the view, so writing it again is useless.
         self.queue: WorkQueue[str] = WorkQueue(self.ensure)
 
     def note_deletion(self, capacity: NodeCapacity) -> None:
@@ -140,7 +131,8 @@ class Capacities:
         now_s = state.now_s()
         conditions = self._next_conditions(capacity, node, now, now_s)
         view = view_of(node, state.flags.mode, now_s)
-        if capacity.status.view == view and capacity.status.conditions == conditions:
+        storable = view if self._crd_keeps_capacity else view.model_copy(update={"capacity": None})
+        if capacity.status.view == storable and capacity.status.conditions == conditions:
             return False
         view_patch = {
             "failingStarts": None,  # If the view has none, this null makes the merge patch remove the stored value.
@@ -157,6 +149,7 @@ class Capacities:
                 if latest:
                     state.stores.observe_capacity(latest)
             raise
+        self._crd_keeps_capacity = "capacity" in patched["status"]["view"]
         state.stores.observe_capacity(patched)
         return True
 
@@ -166,10 +159,11 @@ class Capacities:
         """Return the conditions Fresh and Schedulable, and CpuSaturated while it is true."""
         is_fresh, freshness = fresh_reason(node.account, now_s)
         old_fresh = capacity.status.condition(NodeCapacityCondition.FRESH)
-        fresh = next_condition(old_fresh, NodeCapacityCondition.FRESH, is_fresh, freshness, now)
+        fresh = next_condition(
+            old_fresh, NodeCapacityCondition.FRESH, is_fresh, freshness, now, message=REPORT_MESSAGES[freshness]
+        )
 
-        is_schedulable, reason = schedulable_reason(node, self._state.flags.best_of_k_max_overcommit, now_s)
-        message = failing_message(node.health) if reason is SchedulableReason.STARTS_FAILING else ""
+        is_schedulable, reason, message, _ = schedulability_of(node, self._state.flags.best_of_k_max_overcommit, now_s)
         old_schedulable = capacity.status.condition(NodeCapacityCondition.SCHEDULABLE)
         schedulable = next_condition(
             old_schedulable, NodeCapacityCondition.SCHEDULABLE, is_schedulable, reason, now, message=message
@@ -177,9 +171,15 @@ class Capacities:
         if not is_cpu_saturated(node, now_s):
             return fresh, schedulable
 
+        message = "it has promised more CPU than it has, and uses nearly all of it"
         old_saturated = capacity.status.condition(NodeCapacityCondition.CPU_SATURATED)
         saturated = next_condition(
-            old_saturated, NodeCapacityCondition.CPU_SATURATED, True, CpuSaturatedReason.OVERCOMMITTED, now
+            old_saturated,
+            NodeCapacityCondition.CPU_SATURATED,
+            True,
+            CpuSaturatedReason.OVERCOMMITTED,
+            now,
+            message=message,
         )
         return fresh, schedulable, saturated
 
@@ -194,70 +194,12 @@ def view_of(node: Node, mode: AccountingMode, now_s: float) -> NodeCapacityView:
     health = node.health
     accounted = account.accounted(mode, now_s)
     failing = FailingStarts(namespaces=tuple(sorted(health.namespaces)), cause=health.cause)
+    allocatable = node.facts.allocatable
     return NodeCapacityView(
+        capacity=Amounts(cpu=format_cpu(allocatable.cpu_millicores), memory=format_bytes(allocatable.memory_bytes)),
         accounted=Amounts(cpu=format_cpu(accounted.cpu_millicores), memory=format_bytes(accounted.memory_bytes)),
         in_progress=account.optimistic.creates_in_progress,
         unconfirmed=unconfirmed_among(account.allocations.values(), account.report).pods,
         sandboxes=account.sandboxes + len(account.reconciliation.reported_only),
         failing_starts=failing if health.is_failing else None,
     )
-
-
-def failing_message(health: Health) -> str:
-    """Return why a node is failing, and who avoids it."""
-    who = "all namespaces" if health.fails_for_all else f"namespace {', '.join(health.namespaces)}"
-    return f"Pods that start elsewhere fail here, so it gets only an occasional try from {who}; last: {health.cause}"
-
-
-def fresh_reason(account: Account, now_s: float) -> tuple[bool, FreshReason]:
-    """Return whether the node's report still counts, and why."""
-    match account.freshness(now_s):
-        case Freshness.NO_REPORT:
-            return False, FreshReason.NO_REPORT
-        case Freshness.STALE | Freshness.USAGE_EXPIRED:
-            return False, FreshReason.STALE
-        case Freshness.FRESH:
-            return True, FreshReason.REPORTED
-
-
-def is_cpu_saturated(node: Node, now_s: float) -> bool:
-    """Return whether a node has promised more CPU than it has, and uses nearly all of it. Warm Pods are idle."""
-    account = node.account
-    if not account.sandboxes or not node.usage.is_fresh(now_s):
-        return False
-    allocatable = account.allocatable.cpu_millicores
-    used = node.usage.measured_cpu(now_s)
-    return account.promised_cpu > allocatable and used * 100 >= _SATURATED_CPU_PERCENT * allocatable
-
-
-def schedulable_reason(node: Node, overcommit_percent: int, now_s: float) -> tuple[bool, SchedulableReason]:
-    """Return whether the node takes Sandboxes without tolerations; a node without a fresh report still does."""
-    if node.unschedulable_reason is not None:
-        return False, _REASON_BY_REJECTION[node.unschedulable_reason]
-    if node.health.is_failing:
-        return False, SchedulableReason.STARTS_FAILING
-    if any(taint.effect != "PreferNoSchedule" for taint in node.facts.taints):
-        return False, SchedulableReason.TAINTED
-    if _is_full(node, node.overcommit_percent(overcommit_percent)):
-        return False, SchedulableReason.FULL
-    freshness = node.account.freshness(now_s)
-    if freshness is Freshness.NO_REPORT:
-        return True, SchedulableReason.NO_REPORT
-    reason = SchedulableReason.STALE if freshness is Freshness.STALE else SchedulableReason.SCHEDULABLE
-    return True, reason
-
-
-def _is_full(node: Node, overcommit_percent: int) -> bool:
-    account = node.account
-    if account.warm:
-        return False  # Warm Pods can be claimed or preempted.
-    allocatable = node.facts.allocatable
-    max_sandboxes = node.settings.max_sandboxes
-    lacks_pod_slots = len(account.allocations) >= allocatable.pods
-    lacks_cpu = (
-        account.requested.cpu >= allocatable.cpu_millicores
-        or account.held_cpu * 100 >= overcommit_percent * allocatable.cpu_millicores
-    )
-    lacks_memory = max(account.held_memory, account.requested.memory) >= allocatable.memory_bytes
-    has_max_sandboxes = max_sandboxes is not None and account.sandboxes >= max_sandboxes
-    return lacks_pod_slots or lacks_cpu or lacks_memory or has_max_sandboxes

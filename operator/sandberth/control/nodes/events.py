@@ -1,7 +1,7 @@
-"""Events about nodes: zombies, failing starts, and an overcommitment that looks like a mistake."""
+"""Events about nodes: zombies, failing starts, unreachable Sandboxes, and an implausible overcommitment."""
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.nodes.capacities import failing_message
+from sandberth.control.nodes.conditions import failing_message, unreachable_message
 from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.core.placement.fleet import Node
 from sandberth.flags import low_overcommit
@@ -23,6 +23,12 @@ def report_failing_starts(state: State, node: Node) -> None:
     """Record an Event about a failing node. If rate-limited, a later call records it."""
     if node.health.is_failing:
         _report(state, node, names.SchedulableReason.STARTS_FAILING.value, failing_message(node.health))
+
+
+def report_unreachable(state: State, node: Node) -> None:
+    """Record an Event about a node that has Sandboxes and is not ready. If rate-limited, a later call records it."""
+    if message := unreachable_message(node):
+        _report(state, node, names.ReadyReason.NODE_UNREACHABLE.value, message)
 
 
 def _report(state: State, node: Node, reason: str, message: str) -> None:

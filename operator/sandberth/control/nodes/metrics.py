@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from sandberth.control.nodes.capacities import is_cpu_saturated, schedulable_reason
+from sandberth.control.nodes.conditions import is_cpu_saturated, schedulability_of
 from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.reconciliation import unconfirmed_among
 from sandberth.core.placement.fleet import Fleet, Node
@@ -36,8 +36,7 @@ class NodeMetric:
 
 
 def _schedulable(sample: NodeSample) -> float:
-    is_schedulable, _ = schedulable_reason(sample.node, sample.overcommit_percent, sample.now_s)
-    return 1.0 if is_schedulable else 0.0
+    return float(schedulability_of(sample.node, sample.overcommit_percent, sample.now_s).is_schedulable)
 
 
 def _used_cpu(sample: NodeSample) -> float | None:
@@ -61,6 +60,9 @@ def _reported_memory(sample: NodeSample) -> float | None:
 
 
 NODE_METRICS: Final = (
+    NodeMetric(
+        "sandberth_node_ready", "1 if the Node is ready, else 0.", lambda sample: float(sample.node.facts.ready)
+    ),
     NodeMetric(
         "sandberth_node_schedulable",
         "1 if the node accepts Sandboxes without tolerations, else 0; the condition Schedulable says why.",

@@ -11,7 +11,8 @@ from collections.abc import Callable
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import Capacities
-from sandberth.control.nodes.events import report_failing_starts, report_zombies
+from sandberth.control.nodes.events import report_failing_starts, report_unreachable, report_zombies
+from sandberth.control.nodes.problemlog import NodeProblemLog
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.resources.objects import utc
@@ -41,6 +42,7 @@ class NodeStatusWriter:
         self._pod_changes_s: deque[float] = deque(maxlen=_BURST_PODS + 1)
         self._no_backlog_at_s = state.now_s()
         self._tick_in_round = 0
+        self._problem_log = NodeProblemLog()
 
     def mark_changed(self, uid: str) -> None:
         self._changed.add(uid)
@@ -53,6 +55,10 @@ class NodeStatusWriter:
             self._pod_changes_s.append(self._state.now_s())
 
     def forget(self, uid: str) -> None:
+        self._unmark(uid)
+        self._problem_log.forget(uid)
+
+    def _unmark(self, uid: str) -> None:
         self._changed.discard(uid)
         self._load_changed.pop(uid, None)
 
@@ -95,10 +101,12 @@ class NodeStatusWriter:
 
     async def _write(self, uid: str) -> bool:
         """Write one node's status if it has changed, and return whether a request was sent."""
-        self.forget(uid)
+        self._unmark(uid)
         node = self._state.fleet.nodes.get(uid)
         if node is None:
             return False
+        self._problem_log.update(node, self._state.now_s())
+        report_unreachable(self._state, node)
         report_zombies(self._state, node)
         report_failing_starts(self._state, node)
         if node.account.optimistic.creates_in_progress:

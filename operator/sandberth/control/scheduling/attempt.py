@@ -1,5 +1,6 @@
 """Describes an attempt to get a Pod onto a node, and what is remembered between attempts."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -24,6 +25,7 @@ class OpenRequest:
     body: dict[str, Any]
     requirements: Requirements | None = None  # What the Pod was built from, to notice what admission changes.
     binds_pod_uid: str = ""  # If this is set, `body` is a Binding.
+    announce: Callable[[], None] = lambda: None  # Logs and counts the placement, once the API server has accepted it.
     tries: int = 0
     sends_in_doubt: int = 0  # How often it was sent and not throttled. Each of these may have succeeded.
     began_s: float | None = None

@@ -188,6 +188,8 @@ class Binder:
         attempts.open_request = None
         attempts.concurrent_creates = self._state.api.creates.in_flight
         attempts.note_pod_made(request.number)
+        if attempts.record is not None:
+            request.announce()
         if pod.terminal:
             ledger.release(request.attempt_id)
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)

@@ -4,6 +4,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 _LEAVING_TAINTS = ("karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler")
+_SYSTEM_TAINTS = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", "CriticalAddonsOnly")
+_STARTING_TAINTS = (
+    "karpenter.sh/unregistered",
+    "node.cloudprovider.kubernetes.io/uninitialized",
+    "startup-taint.cluster-autoscaler.kubernetes.io/",
+    "ignore-taint.cluster-autoscaler.kubernetes.io/",
+)
+_CONDITION_TAINTS = ("node.kubernetes.io/", "node.cloudprovider.kubernetes.io/shutdown")
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,6 +21,25 @@ class Taint:
     key: str
     value: str
     effect: str
+
+    def __str__(self) -> str:
+        """Write it as `kubectl taint` does."""
+        value = f"={self.value}" if self.value else ""
+        return f"{self.key}{value}:{self.effect}"
+
+    @property
+    def is_for_system_pods(self) -> bool:
+        return self.key in _SYSTEM_TAINTS
+
+    @property
+    def marks_start(self) -> bool:
+        """Whether it goes away once a new node's drivers run."""
+        return self.key.startswith(_STARTING_TAINTS) or "/agent-not-ready" in self.key
+
+    @property
+    def is_lasting(self) -> bool:
+        """Whether it stands neither for a node's start nor for a condition, such as a full disk."""
+        return not self.marks_start and not self.key.startswith(_CONDITION_TAINTS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +70,17 @@ class NodeFacts:
     @property
     def is_leaving(self) -> bool:
         return self.deleting or any(taint.key in _LEAVING_TAINTS for taint in self.taints)
+
+    @property
+    def hard_taints(self) -> list[Taint]:
+        """Those that a Pod must tolerate."""
+        return [taint for taint in self.taints if taint.effect != "PreferNoSchedule"]
+
+    @property
+    def is_dedicated(self) -> bool:
+        """Whether an administrator has tainted it to set it aside for some workload."""
+        taints = self.hard_taints
+        return bool(taints) and all(taint.is_lasting and not taint.is_for_system_pods for taint in taints)
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,6 +63,7 @@ class FailingStarts(ApiModel):
 
 
 class NodeCapacityView(ApiModel):
+    capacity: Amounts | None = None
     accounted: Amounts
     in_progress: int = Field(0, ge=0)  # Pod creates that have no response yet.
     unconfirmed: int = Field(0, ge=0)  # Pods that were created but are not in the node's last report.

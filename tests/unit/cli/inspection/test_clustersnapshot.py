@@ -11,7 +11,7 @@ from sandberth.cli.common.output import Output
 from sandberth.cli.inspection import what_if
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.estimate import estimate
-from sandberth.cli.inspection.analysis.nodes import NodeRow, evenness_of, rows_of
+from sandberth.cli.inspection.analysis.nodes import NodeRow, rows_of
 from sandberth.cli.inspection.top import Bars, NodeTable, Sorting
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.nodes.constraints import Rejection
@@ -123,19 +123,6 @@ def test_top_command_shows_a_rejection_reason_instead_of_a_score_for_an_ineligib
     found = {name: (row.score, row.rejection) for name, row in rows(snapshot).items()}
 
     assert found == {"off": (None, Rejection.CORDONED), "tiny": (None, Rejection.OVERCOMMIT)}
-
-
-def test_top_command_ignores_empty_cordoned_nodes_when_it_computes_how_even_the_load_is(
-    snapshot: ClusterSnapshot,
-) -> None:
-    for name in ("a", "b"):
-        node(snapshot, name)
-        snapshot.state.ledger.pod_observed(a_pod(f"{name}.1", node_name=name, pod_uid=name))
-    node(snapshot, "off", unschedulable=True)
-
-    even = evenness_of(list(rows(snapshot).values()))
-
-    assert (even.cv_count, even.max_over_mean) == (0.0, 1.0)
 
 
 def test_top_command_prints_a_sorted_table_that_ends_with_a_summary(snapshot: ClusterSnapshot) -> None:

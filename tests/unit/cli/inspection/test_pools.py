@@ -149,7 +149,7 @@ def test_top_and_explain_mark_spare_nodes_only_with_a_target_load(cluster: Clust
 def test_dashboard_and_metrics_count_warm_pods_separately_from_sandboxes(cluster: Cluster) -> None:
     state = cluster.snapshot().state
 
-    page = json.loads(DashboardService(state, role=str, leader=str, queues=lambda: Queues(0, 0)).compose())
+    page = json.loads(DashboardService(state, role=str, leader=str, queues=Queues).compose())
     metrics = exposition(state.fleet, 0, state.flags.parameters)
 
     row = dict(zip(page["nodes"]["fields"], page["nodes"]["rows"][0], strict=True))

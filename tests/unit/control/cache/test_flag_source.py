@@ -12,6 +12,7 @@ from sandberth.control.dashboard.pagedata import Queues
 from sandberth.flags import INSTALLED_ANNOTATION
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
+from sandberth.kube.resources.flagresets import unset_annotation
 from tests.unit.fake_api import Harness
 
 
@@ -145,7 +146,7 @@ async def test_operator_counts_invalid_and_unknown_keys_of_the_flags_configmap_u
 async def test_dashboard_shows_invalid_values_and_unknown_keys_until_they_are_corrected(
     harness: Harness, source: FlagSource
 ) -> None:
-    page = DashboardService(harness.state, role=str, leader=str, queues=lambda: Queues(0, 0))
+    page = DashboardService(harness.state, role=str, leader=str, queues=Queues)
 
     source.observe(a_configmap(5, best_of_k_memory_score="enabled", alpha="70"))
     shown = json.loads(page.compose())["ignoredFlags"]
@@ -166,7 +167,7 @@ async def test_fraction_for_a_percentage_gets_advice_beside_the_released_message
 
 
 async def test_dashboard_shows_installed_values_as_defaults_and_why_a_flag_is_inactive(harness, source) -> None:
-    page = DashboardService(harness.state, role=str, leader=str, queues=lambda: Queues(0, 0))
+    page = DashboardService(harness.state, role=str, leader=str, queues=Queues)
     source.installed_lines = "best-of-k-alpha=7"
 
     source.observe(a_configmap(5, best_of_k_memory_score="true"))
@@ -175,3 +176,17 @@ async def test_dashboard_shows_installed_values_as_defaults_and_why_a_flag_is_in
     assert shown["best-of-k-alpha"]["value"] == shown["best-of-k-alpha"]["default"] == "7"
     assert shown["best-of-k-memory-score"]["value"] == "false"
     assert "needs optimistic accounting" in shown["best-of-k-memory-score"]["reason"]
+
+
+async def test_deliberate_unset_is_no_warning_but_a_later_loss_of_the_same_key_is(source, caplog):
+    first = a_configmap(1, best_of_k_alpha="10")
+    unset, set_again, lost = [a_configmap(2), a_configmap(3, best_of_k_alpha="20"), a_configmap(4)]
+    for each in (unset, set_again, lost):
+        each["metadata"]["annotations"] = unset_annotation(first, {"best-of-k-alpha": None})
+
+    for each in (first, unset, set_again):
+        source.observe(each)
+    assert "is not set any more" not in caplog.text
+
+    source.observe(lost)
+    assert "is not set any more" in caplog.text

@@ -6,14 +6,16 @@ from datetime import UTC, datetime
 import msgspec
 import pytest
 
+from sandberth.control.cache.phases import WaitingGroup
 from sandberth.control.dashboard import rows as module
-from sandberth.control.dashboard.history import ImbalanceHistory, Spread, shares_of, spread_of
+from sandberth.control.dashboard.history import ImbalanceHistory
 from sandberth.control.dashboard.pagedata import Queues, ServingProcess, snapshot
 from sandberth.control.dashboard.rows import Row, Rows
 from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.core.accounting.account import Account
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.spread import cpu_spread
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
 from sandberth.kube.resources.sandbox import Candidate, Decision
@@ -42,9 +44,9 @@ def a_snapshot(fleet: Fleet, decisions: DecisionLog | None = None) -> dict[str, 
     rows = Rows().build(fleet, overcommit_percent=400, now_s=NOW_S)
     return snapshot(
         PROCESS,
-        queues=Queues(queued=2, waiting=3),
+        queues=Queues(queued=2, waiting=[WaitingGroup("QuotaExceeded", "team", 3, 5.0, oldest=None)]),
         rows=rows,
-        spread=spread_of(shares_of(fleet)),
+        spread=cpu_spread(fleet.nodes.values(), Flags().parameters),
         history=ImbalanceHistory().values(),
         flags=Flags(),
         flag_defaults=Flags(),
@@ -148,20 +150,6 @@ def test_dashboard_row_uses_the_overcommit_setting_of_its_node() -> None:
     rows = rows_of(fleet)
 
     assert (rows["a"].overcommit_percent, rows["b"].overcommit_percent) == (400, 150)
-
-
-def test_dashboard_computes_the_coefficient_of_variation_and_the_max_to_mean_ratio_of_node_load() -> None:
-    assert spread_of([1.0, 1.0, 1.0]) == Spread(0.0, 1.0)
-    assert spread_of([0.0, 2.0]) == Spread(1.0, 2.0)
-    assert spread_of([]) == spread_of([0.0, 0.0]) == Spread(None, None)
-
-
-def test_dashboard_excludes_cordoned_nodes_from_the_imbalance_of_node_load() -> None:
-    fleet = a_fleet(a_node("a"), a_node("b"), a_node("shut", cordoned=True))
-    for name in ("a", "b"):
-        fleet.ledger.pod_observed(a_pod(f"{name}.1", pod_uid=name, node_name=name))
-
-    assert spread_of(shares_of(fleet)).cv == 0.0
 
 
 def test_dashboard_history_keeps_only_the_newest_values() -> None:

@@ -2,7 +2,8 @@
 
 import pytest
 
-from sandberth.control.nodes.capacities import Capacities, is_cpu_saturated
+from sandberth.control.nodes.capacities import Capacities
+from sandberth.control.nodes.conditions import is_cpu_saturated
 from sandberth.kube import names
 from sandberth.kube.api.paths import node_path
 from sandberth.kube.resources.nodecapacity import NodeCapacity

@@ -206,6 +206,10 @@ def test_phase_counts_follow_sandbox_creation_update_and_deletion() -> None:
     assert nonzero == {"Running": 1}
 
 
+def waits_of(phase_counts):
+    return [(group.reason, group.sandboxes, group.longest_seconds) for group in phase_counts.waiting()]
+
+
 def test_longest_wait_metric_follows_the_oldest_sandbox_that_is_still_pending() -> None:
     now_s = 0.0
     phase_counts = PhaseCounts(lambda: now_s)
@@ -216,14 +220,14 @@ def test_longest_wait_metric_follows_the_oldest_sandbox_that_is_still_pending() 
     phase_counts.apply(None, second)
     now_s = 30.0
 
-    both = list(phase_counts.waiting())
+    both = waits_of(phase_counts)
     phase_counts.apply(first, a_cached_sandbox("1", 2, phase="Running"))
-    one = list(phase_counts.waiting())
+    one = waits_of(phase_counts)
     phase_counts.apply(second, None)
 
     assert both == [("NoEligibleNode", 2, 30.0)]
     assert one == [("NoEligibleNode", 1, 20.0)]
-    assert list(phase_counts.waiting()) == [("NoEligibleNode", 0, 0.0)]
+    assert waits_of(phase_counts) == []
 
 
 def test_wait_time_metric_of_a_pending_sandbox_is_reset_only_when_its_reason_for_waiting_changes() -> None:
@@ -234,14 +238,14 @@ def test_wait_time_metric_of_a_pending_sandbox_is_reset_only_when_its_reason_for
     now_s = 10.0
     again = a_cached_sandbox(version=2, phase="Pending", reason="NoEligibleNode")
     phase_counts.apply(before, again)
-    same = list(phase_counts.waiting())
+    same = waits_of(phase_counts)
 
     phase_counts.apply(again, a_cached_sandbox(version=3, phase="Pending", reason="QuotaExceeded"))
 
     now_s = 30.0
 
     assert same == [("NoEligibleNode", 1, 10.0)]
-    assert list(phase_counts.waiting()) == [("NoEligibleNode", 0, 0.0), ("QuotaExceeded", 1, 20.0)]
+    assert waits_of(phase_counts) == [("QuotaExceeded", 1, 20.0)]
 
 
 def test_sandbox_lifetime_metric_counts_from_the_start_time_in_its_status() -> None:

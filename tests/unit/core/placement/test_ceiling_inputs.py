@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from sandberth.control.nodes.capacities import is_cpu_saturated
+from sandberth.control.nodes.conditions import is_cpu_saturated
 from sandberth.core.placement.request import Request
 from sandberth.core.placement.score import best_first, load_with
 from sandberth.core.resources import Resources

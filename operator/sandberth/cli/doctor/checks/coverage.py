@@ -1,14 +1,17 @@
 """Checks that each node has a NodeCapacity with a usable report, and that some node accepts Sandboxes."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 
 from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.cli.doctor.checks.objects import skipped
+from sandberth.core.nodes.constraints import PodToleration
+from sandberth.core.nodes.facts import NodeFacts
 from sandberth.core.wording import counted
 from sandberth.kube.names import SchedulableReason
+from sandberth.kube.resources.nodes import convert_node, node_facts
 
 _CHECK = "nodes"
 _OUTDATED_INTERVALS = 10
@@ -16,7 +19,9 @@ _REPORTER = "see the reporter's Pod on that node and its log (docs/reporter.md, 
 _VIRTUAL_NODE_LABELS = {("eks.amazonaws.com/compute-type", "fargate"), ("type", "virtual-kubelet")}
 
 
-def check_coverage(installation: Installation, now: datetime) -> Iterator[Finding]:
+def check_coverage(
+    installation: Installation, now: datetime, tolerations: Sequence[PodToleration] = ()
+) -> Iterator[Finding]:
     nodes = installation.nodes
     capacities = installation.capacities
     if isinstance(nodes, Unread):
@@ -32,19 +37,35 @@ def check_coverage(installation: Installation, now: datetime) -> Iterator[Findin
     owned = {uid: capacity for capacity in capacities for uid in _owners(capacity) if uid in uids}
     virtual = {node["metadata"]["uid"] for node in nodes if _is_virtual(node)}
     with_reporter = {uid: name for uid, name in uids.items() if uid not in virtual}
+    conditions = {uid: condition_of(capacity, "Schedulable") for uid, capacity in owned.items()}
+    schedulable = sum(each.get("status") == "True" for each in conditions.values())
+    tainted_uids = {uid for uid, each in conditions.items() if each.get("reason") == SchedulableReason.TAINTED}
+    tainted = [node_facts(convert_node(node)) for node in nodes if node["metadata"]["uid"] in tainted_uids]
+    tolerable = [node for node in tainted if _is_tolerable(node, tolerations)]
     findings = [
         *_missing(uids, owned),
         *_left_over(capacities, uids),
         *_unreported(owned, with_reporter),
         *_outdated(list(owned.values()), now),
         *_failing(list(owned.values())),
-        *_unschedulable(list(owned.values())),
     ]
+    if conditions and not schedulable and not tolerable:
+        findings.append(_no_usable_node(list(conditions.values())))
     yield from findings
     if not findings:
-        taking = sum(condition_of(capacity, "Schedulable").get("status") == "True" for capacity in owned.values())
+        taking = str(schedulable + len(tolerable))
+        if tolerable:
+            taints = sorted({str(taint) for node in tolerable for taint in node.hard_taints})
+            taking += f" ({len(tolerable)} with a toleration for {some(taints)})"
         reported = "all but the virtual ones" if virtual else "all"
         yield ok(_CHECK, f"{counted(len(nodes), 'node')}, {reported} reported; Sandboxes can go to {taking}")
+
+
+def _is_tolerable(node: NodeFacts, tolerations: Sequence[PodToleration]) -> bool:
+    """Return whether Sandboxes can use a tainted node. If the user names no tolerations, any dedicated one counts."""
+    if not tolerations:
+        return node.is_dedicated
+    return all(any(each.tolerates(taint) for each in tolerations) for taint in node.hard_taints)
 
 
 def _is_virtual(node: Object) -> bool:
@@ -123,7 +144,7 @@ def _unreported(owned: dict[str, Object], uids: dict[str, str]) -> Iterator[Find
             by_reason[str(fresh.get("reason") or "NoReport")].append(uids[uid])
     finding = error if sum(map(len, by_reason.values())) == len(uids) else warning
     for reason, nodes in sorted(by_reason.items()):
-        what = "has a report that is too old" if reason == "Stale" else "has no report"
+        what = "has a stale report" if reason == "Stale" else "has no report"
         whose = f"{counted(len(nodes), 'node')}: each {what} ({reason}): {some(sorted(nodes))}"
         yield finding(_CHECK, f"{whose}; placement can only guess how much is in use there", _REPORTER)
 
@@ -156,16 +177,10 @@ def _failing(capacities: Sequence[Object]) -> Iterator[Finding]:
         )
 
 
-def _unschedulable(capacities: Sequence[Object]) -> Iterator[Finding]:
-    reasons: dict[str, int] = defaultdict(int)
-    for capacity in capacities:
-        schedulable = condition_of(capacity, "Schedulable")
-        if schedulable.get("status") == "True":
-            return
-        reasons[str(schedulable.get("reason") or "not evaluated yet")] += 1
-    if reasons:
-        summary = ", ".join(f"{count} {reason}" for reason, count in sorted(reasons.items()))
-        yield error(_CHECK, f"no node takes Sandboxes: {summary}", "kubectl get nodecapacities")
+def _no_usable_node(conditions: Sequence[Object]) -> Finding:
+    reasons = Counter(str(each.get("reason") or "not evaluated yet") for each in conditions)
+    summary = ", ".join(f"{count} {reason}" for reason, count in sorted(reasons.items()))
+    return error(_CHECK, f"no node takes Sandboxes: {summary}", "kubectl describe nodecapacities")
 
 
 def _owners(capacity: Object) -> list[str]:

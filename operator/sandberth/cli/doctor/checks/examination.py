@@ -1,5 +1,6 @@
 """Runs all checks in display order: installed objects, running components, pending Sandboxes, pools."""
 
+from collections.abc import Sequence
 from datetime import datetime
 
 from sandberth.cli.doctor.checks.coverage import check_coverage, check_zombies
@@ -23,9 +24,12 @@ from sandberth.cli.doctor.checks.scheduler import check_scheduler
 from sandberth.cli.doctor.checks.settings import check_flags, check_host_features, check_node_settings
 from sandberth.cli.doctor.checks.shipped import Shipped
 from sandberth.cli.doctor.checks.waiting import check_stranded, check_waiting
+from sandberth.core.nodes.constraints import PodToleration
 
 
-def examine(installation: Installation, shipped: Shipped, now: datetime) -> list[Finding]:
+def examine(
+    installation: Installation, shipped: Shipped, now: datetime, tolerations: Sequence[PodToleration] = ()
+) -> list[Finding]:
     return [
         *check_server(installation),
         *check_definitions(installation, shipped),
@@ -39,7 +43,7 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
         *check_node_settings(installation),
         *check_host_features(installation),
         *check_network(installation),
-        *check_coverage(installation, now),
+        *check_coverage(installation, now, tolerations),
         *check_saturation(installation, now),
         *check_zombies(installation),
         *check_ownerless_pods(installation),

@@ -5,6 +5,8 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
+from sandberth.flags import Reading
+from sandberth.kube.resources.effectiveflags import effective_flags, published_values
 from sandberth.kube.resources.pods import PodFacts
 
 Object = Mapping[str, Any]
@@ -79,6 +81,10 @@ class Installation:
     network_policies: Sequence[Object] | Unread = ()
     vpc_cni: Object | Unread = _ABSENT  # The DaemonSet of Amazon's VPC CNI, if that plugin enforces NetworkPolicies.
     live_pods: Sequence[Object] | Unread = ()  # The metadata of all Pods that have not ended; read only for `vpc_cni`.
+
+    def read_flags(self) -> Reading:
+        body = None if isinstance(self.flags, Unread) else self.flags
+        return effective_flags(body, published_values(body, self.flags_status), self.installed_flags)
 
 
 def condition_of(body: Object, kind: str) -> Object:

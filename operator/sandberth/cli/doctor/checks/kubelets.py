@@ -44,8 +44,6 @@ _UNRESERVED = _risk(
 _EVICTS = _Remark(
     Severity.OK, "a whole Sandbox is evicted if overcommitted memory runs short; docs/nodes.md has an alternative"
 )
-# Nodes with other taints are checked, because a pool of nodes for Sandboxes usually has one.
-_SYSTEM_TAINTS = {"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", "CriticalAddonsOnly"}
 _BY_HAND = "check singleProcessOOMKill and podPidsLimit yourself"
 
 
@@ -89,9 +87,10 @@ def _findings(answers: Mapping[str, set[_Remark] | _Unreadable], *remarks: _Rema
 
 
 def _is_for_system_pods(node: Object, tolerations: Sequence[Mapping[str, str]]) -> bool:
+    """Return whether it has such a taint that is not tolerated. Other taints are usual on nodes for Sandboxes."""
     listed = (node.get("spec") or {}).get("taints") or ()
     taints = [Taint(each["key"], each.get("value") or "", each["effect"]) for each in listed]
-    barring = [taint for taint in taints if taint.key in _SYSTEM_TAINTS and taint.effect != "PreferNoSchedule"]
+    barring = [taint for taint in taints if taint.is_for_system_pods and taint.effect != "PreferNoSchedule"]
     tolerated = [taint for taint in barring if any(PodToleration(**each).tolerates(taint) for each in tolerations)]
     return tolerated != barring
 

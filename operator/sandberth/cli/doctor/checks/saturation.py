@@ -6,7 +6,7 @@ from datetime import datetime
 from sandberth.cli.doctor.checks.finding import Finding, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.core.wording import counted
-from sandberth.flags import OVERCOMMIT, read_configmap
+from sandberth.flags import OVERCOMMIT
 from sandberth.kube.names import NodeCapacityCondition
 
 _CEILING = "best-of-k-cpu-ceiling"
@@ -32,8 +32,7 @@ def _stays_saturated(capacity: Object, now: datetime) -> bool:
 
 
 def _advice(installation: Installation) -> str:
-    body = None if isinstance(installation.flags, Unread) else installation.flags
-    flags = read_configmap(body, installed_lines=installation.installed_flags).flags
+    flags = installation.read_flags().flags
     if not flags.best_of_k_cpu_ceiling:
         return f"sandberth flags set {_CEILING}=100 makes new Sandboxes wait for idle CPU; or add nodes"
     return (

@@ -36,7 +36,7 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
         yield skipped(check, flags)
         return
     body = None if isinstance(flags, Unread) else flags
-    reading = read_configmap(body, installed_lines=installation.installed_flags)
+    reading = installation.read_flags()
     for problem in reading.problems:
         yield error(
             check,

@@ -15,7 +15,7 @@ LONG_SECONDS = 60
 _UNSEEN = "not seen"
 _FIXES: dict[str, str] = {
     PlacedReason.QUOTA_EXCEEDED: "raise the namespace's ResourceQuota, or delete Sandboxes in it",
-    PlacedReason.REFUSED_BY_POLICY: "correct the Sandbox, or repair the policy or webhook that the message names",
+    PlacedReason.REFUSED_BY_POLICY: "correct the Sandbox, or the policy, webhook or permission that the message names",
     PlacedReason.INVALID_POD: "correct the Sandbox's spec: kubectl edit sandbox",
     PlacedReason.POD_NAME_TAKEN: "an unrelated Pod has that name: delete it, or rename the Sandbox",
     PlacedReason.SCHEDULING_GATED: "ask the controller that owns the gate, such as Kueue, why it holds the Pod back",

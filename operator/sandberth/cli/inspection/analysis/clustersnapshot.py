@@ -1,8 +1,7 @@
 """Takes a snapshot of a cluster by listing all objects and applying them to the operator's cache.
 
 A snapshot has the same nodes, ledger and flags as a newly started operator. Only a running operator also knows about
-unanswered creates, nodes that rejected a Sandbox, ended Pods that reports still list, last valid flag values, and the
-usage in earlier reports.
+unanswered creates, nodes that rejected a Sandbox, ended Pods that reports still list, and the usage in earlier reports.
 """
 
 import asyncio
@@ -21,14 +20,16 @@ from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
-from sandberth.flags import Flags, Reading, read_configmap
+from sandberth.flags import Flags, Problem, Reading, read_configmap
 from sandberth.kube import names
 from sandberth.kube.api.client import Client, decoded
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.installedflags import read_installed_flags
+from sandberth.kube.api.lastgood import read_last_good
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import capacity_path, configmap_path, node_path, pod_path, pool_path, sandbox_path
+from sandberth.kube.resources.effectiveflags import effective_flags
 from sandberth.kube.resources.nodecapacity import StoredReport
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import PodFacts
@@ -48,6 +49,7 @@ class ClusterSnapshot:
         self.now_s = self.state.now_s()
         self._client = client
         self._may_list_pools = True
+        self._last_good: dict[str, str] = {}
         stores = self.state.stores
         handlers = EventHandlers(self.state, self._first_seen_s)
         handlers.connect()
@@ -72,15 +74,17 @@ class ClusterSnapshot:
 
     @property
     def flag_problems(self) -> list[str]:
-        """One message for each problem in the flags ConfigMap. The operator may still use an earlier valid value."""
+        """One message for each problem in the flags ConfigMap."""
         if not self.has_flags:
             where = f"{self.state.settings.namespace}/{names.FLAGS_CONFIGMAP}"
             missing = f"there is no ConfigMap {where}, so every flag has its default"
             return [f"{missing}; set --operator-namespace to Sandberth's namespace"]
-        return [
-            f"flag {problem.summary}; this command uses the installed value, the operator keeps the last good value"
-            for problem in self.reading.problems
-        ]
+        return [f"flag {problem.summary}; {self._consequence_of(problem)}" for problem in self.reading.problems]
+
+    def _consequence_of(self, problem: Problem) -> str:
+        if problem.key in self._last_good:
+            return f"this command uses the operator's last good value, {self._last_good[problem.key]}"
+        return "this command uses the installed value, the operator keeps the last good value"
 
     @property
     def uses_pools(self) -> bool:
@@ -177,7 +181,11 @@ class ClusterSnapshot:
         body = await self.state.api.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
         installed = await read_installed_flags(self._client, namespace, body)
         self.has_flags = body is not None or bool(installed)
-        self.reading = read_configmap(body, installed_lines=installed)
+        reading = read_configmap(body, installed_lines=installed)
+        if body is not None and reading.problems:
+            self._last_good = await read_last_good(self._client, body, reading.problems)
+            reading = effective_flags(body, self._last_good, installed)
+        self.reading = reading
         self.state.flags = self.reading.flags
 
     def _first_seen_s(self, report: StoredReport) -> float:

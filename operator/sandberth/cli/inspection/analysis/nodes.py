@@ -1,19 +1,19 @@
-"""Builds the table rows that describe each node, and measures how evenly the nodes are loaded."""
+"""Builds the table rows that describe each node."""
 
 import re
 from dataclasses import dataclass, replace
 
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
-from sandberth.control.nodes.capacities import schedulable_reason
+from sandberth.control.nodes.conditions import fresh_reason, schedulability_of
 from sandberth.core.accounting.reconciliation import unconfirmed_among
-from sandberth.core.evenness import Evenness, evenness
-from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.constraints import PodToleration, Rejection
 from sandberth.core.nodes.report import Freshness
 from sandberth.core.placement.bestofk import rank_all
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.spare import needed_nodes
 from sandberth.core.resources import Resources
+from sandberth.kube.names import FreshReason
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +47,8 @@ class NodeRow:
     score: float | None
     rejection: Rejection | None
     is_spare: bool = False
+    is_dedicated: bool = False  # It works, for Sandboxes that tolerate its taints.
+    is_stale: bool = False
 
     @property
     def load_fraction(self) -> float:
@@ -56,17 +58,24 @@ class NodeRow:
 
 
 def rows_of(snapshot: ClusterSnapshot, requirements: Requirements) -> list[NodeRow]:
-    """Score the nodes for a Sandbox in the user's namespace, because its expected usage depends on that."""
+    """Score the nodes for a Sandbox in the user's namespace, and the dedicated ones as if it tolerated their taints."""
     requirements = replace(requirements, namespace=snapshot.own_namespace)
-    candidates, rejected = rank_all(snapshot.state.request(requirements))
-    scores = {candidate.node.facts.uid: candidate.score for candidate in candidates}
-    reasons = {node.facts.uid: why for why, nodes in rejected.items() for node in nodes}
+    ordinary = _scores_or_rejections(snapshot, requirements)
+    constraints = replace(requirements.constraints, tolerations=(PodToleration(operator="Exists"),))
+    tolerant = _scores_or_rejections(snapshot, replace(requirements, constraints=constraints))
     needed = needed_nodes(snapshot.fleet, requirements, snapshot.parameters, snapshot.now_s)
-    rows = [
-        _row(snapshot, node, scores.get(uid), reasons.get(uid), is_spare=needed.is_spare(node))
-        for uid, node in snapshot.fleet.nodes.items()
-    ]
+    rows = []
+    for node in snapshot.fleet.nodes.values():
+        results = tolerant if node.facts.is_dedicated else ordinary
+        rows.append(_row(snapshot, node, results.get(node), is_spare=needed.is_spare(node)))
     return sorted(rows, key=lambda row: natural(row.name))
+
+
+def _scores_or_rejections(snapshot: ClusterSnapshot, requirements: Requirements) -> dict[Node, float | Rejection]:
+    candidates, rejected = rank_all(snapshot.state.request(requirements))
+    scores = {candidate.node: candidate.score for candidate in candidates}
+    rejections = {node: why for why, nodes in rejected.items() for node in nodes}
+    return {**scores, **rejections}
 
 
 def natural(name: str) -> tuple[tuple[int, int, str], ...]:
@@ -74,21 +83,20 @@ def natural(name: str) -> tuple[tuple[int, int, str], ...]:
     return tuple((0, int(part), "") if part.isdecimal() else (1, 0, part) for part in re.findall(r"\d+|\D+", name))
 
 
-def _row(
-    snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: Rejection | None, *, is_spare: bool
-) -> NodeRow:
+def _row(snapshot: ClusterSnapshot, node: Node, result: float | Rejection | None, *, is_spare: bool) -> NodeRow:
     account = node.account
     facts = node.facts
     default_percent = snapshot.parameters.overcommit_percent
-    is_schedulable, reason = schedulable_reason(node, default_percent, snapshot.now_s)
+    schedulability = schedulability_of(node, default_percent, snapshot.now_s)
+    _, fresh = fresh_reason(account, snapshot.now_s)
     report = account.report
     unconfirmed = unconfirmed_among(account.allocations.values(), report)
     capacity = snapshot.state.stores.capacities.by_name("", facts.name)
     view = None if capacity is None or capacity.owner_node_uid != facts.uid else capacity.status.view
     return NodeRow(
         name=facts.name,
-        is_schedulable=is_schedulable,
-        reason=reason.value,
+        is_schedulable=schedulability.is_schedulable,
+        reason=schedulability.reason.value,
         allocatable=Resources(facts.allocatable.cpu_millicores, facts.allocatable.memory_bytes),
         allocatable_pods=facts.allocatable.pods,
         overcommit_percent=node.overcommit_percent(default_percent),
@@ -106,16 +114,9 @@ def _row(
         pods=len(account.allocations),
         report_age_seconds=account.report_age_seconds(snapshot.now_s),
         freshness=account.freshness(snapshot.now_s),
-        score=score,
-        rejection=rejection,
+        score=None if isinstance(result, Rejection) else result,
+        rejection=result if isinstance(result, Rejection) else None,
         is_spare=is_spare,
+        is_dedicated=schedulability.needs_only_toleration,
+        is_stale=fresh is FreshReason.STALE,
     )
-
-
-def evenness_of(rows: list[NodeRow]) -> Evenness:
-    """Return how evenly load is spread over the nodes that are schedulable or hold Sandboxes or warm Pods.
-
-    Spare nodes are left out, because they are meant to run empty.
-    """
-    counted = [row for row in rows if (row.is_schedulable or row.sandboxes or row.warm) and not row.is_spare]
-    return evenness([row.sandboxes for row in counted], [row.load_fraction for row in counted])

@@ -20,14 +20,7 @@ from sandberth.core.wording import counted
 LARGER_NODE_REMEDY = "wait for room on a larger node, or add one"
 _EXAMPLES = 3
 # A node that is still starting has a taint with one of these keys or prefixes. Nobody should tolerate them.
-_STARTING_TAINTS = (
-    "karpenter.sh/unregistered",
-    "node.cloudprovider.kubernetes.io/uninitialized",
-    "startup-taint.cluster-autoscaler.kubernetes.io/",
-    "ignore-taint.cluster-autoscaler.kubernetes.io/",
-)
 # Kubernetes sets these taints while a node is in a bad state. A Pod that tolerates them would fail there.
-_CONDITION_TAINTS = ("node.kubernetes.io/", "node.cloudprovider.kubernetes.io/shutdown")
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,23 +204,19 @@ def _starting(node: Node, _requirements: Requirements, parameters: Parameters) -
 
 
 def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
-    taints = [
-        f"{taint.key}{'=' * bool(taint.value)}{taint.value}:{taint.effect}"
-        for taint in node.facts.taints
-        if taint.effect != "PreferNoSchedule"
-        and not any(each.tolerates(taint) for each in requirements.constraints.tolerations)
-    ]
-    starting = [each for each in taints if each.startswith(_STARTING_TAINTS) or "/agent-not-ready" in each]
-    lasting = [each for each in taints if each not in starting and not each.startswith(_CONDITION_TAINTS)]
+    tolerations = requirements.constraints.tolerations
+    taints = [taint for taint in node.facts.hard_taints if not any(each.tolerates(taint) for each in tolerations)]
+    lasting = [taint for taint in taints if taint.is_lasting]
     if lasting:
         remedy = _REMEDIES[Rejection.TAINTED]
-    elif starting:
+    elif any(taint.marks_start for taint in taints):
         remedy = "the node is still starting: wait until the taint is removed, or check its drivers"
     else:
         remedy = f"repair the condition that the taint stands for: kubectl describe node {node.facts.name}"
     is_mismatch = requirements.constraints.rejection(replace(node.facts, taints=())) is not None
+    shown = ", ".join(map(str, lasting or taints))
     # Only lasting taints count, so that a tainted control plane does not hide a worker that needs repair.
-    return Lack(len(lasting), f"has the taint {', '.join(lasting or taints)}", remedy=remedy, is_mismatch=is_mismatch)
+    return Lack(len(lasting), f"has the taint {shown}", remedy=remedy, is_mismatch=is_mismatch)
 
 
 def _cordoned(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:

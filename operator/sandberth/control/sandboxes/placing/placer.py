@@ -78,9 +78,8 @@ class Placer:
                 await self._claims.claim(work, hit, requirements)
                 self._waits.stop_waiting(work)
                 return REQUEUE
-            case Create(node, manifest):
-                record = self._reserve(work, inputs, action, decision_seconds)
-                _open_request(work, inputs, manifest, node.facts.name, record)
+            case Create(pod=manifest):
+                self._reserve(work, inputs, action, manifest, decision_seconds)
                 return await self._start_cold(work, inputs)
             case CreateUnbound(manifest, requirements):
                 if notes.has_replaced_ineffective_pod or needs_full_node_term(self._state, requirements):
@@ -88,8 +87,7 @@ class Placer:
                 _open_request(work, inputs, manifest)
                 return await self._start_cold(work, inputs)
             case Bind(node, pod):
-                record = self._reserve(work, inputs, action, decision_seconds)
-                _open_request(work, inputs, binding(pod, node.facts), node.facts.name, record)
+                self._reserve(work, inputs, action, binding(pod, node.facts), decision_seconds)
                 return await self.create(work)
             case Replace(pod, why):
                 return await self._replace(work, pod, why, is_ineffective=action.is_ineffective)
@@ -138,9 +136,9 @@ class Placer:
         return answer
 
     def _reserve(
-        self, work: Work, inputs: SandboxInputs, action: Create | Bind, decision_seconds: float
-    ) -> DecisionRecord:
-        """Reserve room on the chosen node, report the decision, and take the Sandbox out of the queue."""
+        self, work: Work, inputs: SandboxInputs, action: Create | Bind, body: dict[str, Any], decision_seconds: float
+    ) -> None:
+        """Reserve room on the chosen node, open the request for it, and take the Sandbox out of the queue."""
         state = self._state
         sandbox = work.sandbox
         attempt = inputs.new_pod.attempt
@@ -148,22 +146,26 @@ class Placer:
         request = state.request(action.requirements)
         image_presence = reserve(request, sandbox.attempt_id(attempt), action.node)
 
-        state.metrics.count_image(image_presence)
-        self._count_decision(action.choice, decision_seconds)
+        state.metrics.placement_seconds.observe(decision_seconds)
         record = decision_record(action.choice, attempt, parameters, utc(state.wall_s()))
-        text = "Sandbox %s/%s: attempt %d goes to %s, score %.3f."
-        LOG.info(
-            text, sandbox.namespace, sandbox.name, attempt, action.node.facts.name, record.score, extra=NEVER_SUPPRESS
-        )
         ignored = ignored_preferences(sandbox.spec)
         left_to_scheduler = scheduler_features(sandbox.spec)
         message = placed_message(action.choice, parameters, action.requirements, ignored, left_to_scheduler)
-        state.decisions.add(sandbox.namespace, sandbox.name, record, message)
+
+        def announce() -> None:
+            text = "Sandbox %s/%s: attempt %d goes to %s, score %.3f."
+            LOG.info(text, sandbox.namespace, sandbox.name, attempt, record.node, record.score, extra=NEVER_SUPPRESS)
+            state.decisions.add(sandbox.namespace, sandbox.name, record, message)
+            state.metrics.count_decision(parameters.mode, action.choice)
+            state.metrics.count_image(image_presence)
+
+        encoded = DecisionRecord.encode(attempt, record, message)
+        opened = _open_request(work, inputs, body, action.node.facts.name, encoded)
+        opened.announce = announce
 
         work.notes.backoff.end()
         self._waits.count_if_overlooked(work.uid)
         self._waits.for_node.remove_placed(work.ticket)
-        return DecisionRecord.encode(attempt, record, message)
 
     async def _replace(self, work: Work, unbound: PodFacts, why: str, *, is_ineffective: bool = False) -> Result:
         if is_ineffective:
@@ -243,7 +245,7 @@ class Placer:
 
 def _open_request(
     work: Work, inputs: SandboxInputs, body: dict[str, Any], node_name: str = "", record: DecisionRecord | None = None
-) -> None:
+) -> OpenRequest:
     new_pod = inputs.new_pod
     unbound = inputs.unbound.pod
     request = OpenRequest(
@@ -255,3 +257,4 @@ def _open_request(
         binds_pod_uid="" if unbound is None else unbound.uid,
     )
     work.notes.attempts.open(request, record)
+    return request

@@ -3,23 +3,21 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from sandberth.flags import Problem, annotations_of
+from sandberth.flags import Problem
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.installedflags import read_optional_configmap
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import path_of
+from sandberth.kube.resources.effectiveflags import published_values
 
 
 async def read_last_good(client: Client, flags: Mapping[str, Any], problems: Sequence[Problem]) -> dict[str, str]:
     """Return the flag values that the operator uses for the given ConfigMap version. Unknown values are left out."""
     namespace = flags["metadata"]["namespace"]
-    version = flags["metadata"]["resourceVersion"]
     status = await read_optional_configmap(client, namespace, names.FLAGS_STATUS_CONFIGMAP)
-    if status is not None and annotations_of(status).get(names.OBSERVED_VERSION_ANNOTATION) == version:
-        return dict(status.get("data") or {})
-    return await _read_from_events(client, namespace, problems)
+    return published_values(flags, status) or await _read_from_events(client, namespace, problems)
 
 
 async def _read_from_events(client: Client, namespace: str, problems: Sequence[Problem]) -> dict[str, str]:
