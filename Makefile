@@ -28,14 +28,14 @@ cluster: $(if $(filter-out kwok,$(KUBELETS)),control-plane,programs) ## start a 
 cluster-down: $(VENV)/.runtime ## stop the local cluster
 	$(BIN)/sandberth cluster down
 
-kind: ## start a kind cluster with Sandberth and sample Sandboxes (WORKERS=2)
+kind: require-linux ## start a kind cluster with Sandberth and sample Sandboxes (WORKERS=2)
 	@$(MAKE) --no-print-directory --jobs=3 venv docker go-kind
 	$(BIN)/sandberth cluster up --provider kind --name kind --nodes $(WORKERS) --samples
 
 kind-down: venv ## remove the kind cluster
 	$(BIN)/sandberth cluster down --provider kind --name kind
 
-test: ## run the fast tests, and the main path on a real API server
+test: require-linux ## run the fast tests, and the main path on a real API server
 	@$(MAKE) --no-print-directory --jobs=1 test-fast test-main-path
 
 # .venv has ShellCheck only for Linux on amd64.

@@ -16,6 +16,7 @@ import pytest
 
 from sandberth import Client, SandboxNotPlaced
 from sandberth.kube import names
+from sandberth.lab.cluster.kind.nodeimage import is_official
 from tests.kind.busybox import install_busybox
 from tests.kind.driver import IMAGE, WAIT_FOR_LOG, a_sandbox, new_namespace
 from tests.kind.programs import PORT, PROBE, SERVING, reached, wait_until_all_are_reached, wait_until_listening
@@ -121,10 +122,10 @@ def test_closed_sandbox_has_only_the_connections_that_its_network_setting_allows
         (internet, targets | closed), (isolated, targets | closed), (near, closed), (far, targets | closed)
     )
 
-    # A closed Sandbox can reach itself, which proves that its server is up. It also reaches its own node,
-    # because NetworkPolicies do not block that traffic.
-    assert by_internet == {"dns", "public", "internet", "own-node"}
-    assert by_isolated == {"isolated", "own-node"}
+    # A closed Sandbox can reach itself, which proves that its server is up. Whether it reaches its own node depends on
+    # the network plugin.
+    assert by_internet - {"own-node"} == {"dns", "public", "internet"}
+    assert by_isolated - {"own-node"} == {"isolated"}
     assert (by_near, by_far) == (set(), set(targets))
     with ThreadPoolExecutor(6) as pool:
         pairs = [(node, sandbox) for node in (here, there) for sandbox in (near, internet, isolated)]
@@ -254,6 +255,12 @@ def probe_findings(cluster, namespace):
     return [(each["severity"], each["message"]) for each in findings if each["check"] == "network probe"]
 
 
+def severities(cluster, findings):
+    """On kind's official nodes, the warning that the manual predicts for kindnet counts as ok."""
+    may_start_open = is_official(cluster.kind.status()["image"])
+    return ["ok" if may_start_open and "start open" in message else severity for severity, message in findings]
+
+
 @pytest.mark.timeout(240)
 def test_sandberth_doctor_detects_whether_network_isolation_works(cluster, namespace):
     without_internet = probe_findings(cluster, namespace)
@@ -262,8 +269,8 @@ def test_sandberth_doctor_detects_whether_network_isolation_works(cluster, names
     cluster.apply(DENY_ALL | {"spec": DENY_ALL["spec"] | {"ingress": [{}], "egress": [{}]}}, namespace)
     opened = probe_findings(cluster, namespace)
 
-    assert [severity for severity, _ in without_internet] == ["ok", "skipped"], without_internet
-    assert [severity for severity, _ in enforced] == ["ok", "ok", "ok"], enforced
+    assert severities(cluster, without_internet) == ["ok", "skipped"], without_internet
+    assert severities(cluster, enforced) == ["ok", "ok", "ok"], enforced
     assert [severity for severity, _ in opened] == ["error", "error", "warning", "ok"], opened
     assert all("reached an open one and was reached" in message for _, message in opened[:2])
 

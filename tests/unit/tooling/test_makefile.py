@@ -7,8 +7,8 @@ import pytest
 ROOT = Path(__file__).parents[3]
 
 
-@pytest.mark.parametrize("target", ["demo", "cluster"])
-def test_local_cluster_is_refused_on_macos_before_anything_is_installed(tmp_path, target):
+@pytest.mark.parametrize("target", ["demo", "cluster", "kind", "test"])
+def test_target_that_needs_linux_is_refused_on_macos_before_anything_is_installed(tmp_path, target):
     uname = tmp_path / "uname"
     uname.write_text("#!/bin/sh\necho Darwin\n")
     uname.chmod(0o755)
@@ -19,3 +19,4 @@ def test_local_cluster_is_refused_on_macos_before_anything_is_installed(tmp_path
 
     assert result.returncode != 0
     assert "sandberth simulate" in result.stderr
+    assert "require-linux" in result.stderr.splitlines()[-1]

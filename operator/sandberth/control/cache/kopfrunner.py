@@ -87,6 +87,8 @@ def settings_for(settings: Settings) -> kopf.OperatorSettings:
     result.queueing.idle_timeout = 0.01
     result.queueing.exit_timeout = 1
     result.watching.inactivity_timeout = IDLE_SECONDS
+    # Only kopf's lists let its watches start at the cache's version, and show us that it has begun anew.
+    result.watching.initial_streaming = False
     result.watching.chunk_size = PAGE_SIZE
     result.watching.server_timeout = 300
     result.watching.connect_timeout = 10

@@ -8,6 +8,7 @@ from sandberth.cli.doctor.checks.descheduler import check_descheduler
 from sandberth.cli.doctor.checks.finding import Finding
 from sandberth.cli.doctor.checks.finished import check_finished
 from sandberth.cli.doctor.checks.installation import Installation
+from sandberth.cli.doctor.checks.kind import check_kind
 from sandberth.cli.doctor.checks.network import check_network
 from sandberth.cli.doctor.checks.objects import (
     check_definitions,
@@ -44,6 +45,7 @@ def examine(
         *check_host_features(installation),
         *check_network(installation),
         *check_coverage(installation, now, tolerations),
+        *check_kind(installation),
         *check_saturation(installation, now),
         *check_zombies(installation),
         *check_ownerless_pods(installation),

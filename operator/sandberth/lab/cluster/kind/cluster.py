@@ -14,16 +14,17 @@ from typing import Any, Self
 
 import yaml
 
+from sandberth.core.resources import Resources
 from sandberth.core.wording import counted
 from sandberth.kube.interrupts import undisturbed
 from sandberth.lab.cluster.api import ClusterApi
 from sandberth.lab.cluster.base import Cluster
 from sandberth.lab.cluster.errors import ClusterApiError, ClusterError, ClusterUnreachableError, ProgramFailedError
 from sandberth.lab.cluster.kind import hostsettings
-from sandberth.lab.cluster.kind.configuration import kind_configuration
+from sandberth.lab.cluster.kind.configuration import kind_configuration, system_reserved
 from sandberth.lab.cluster.kind.docker import Docker, find_docker
 from sandberth.lab.cluster.kind.loading import load_images
-from sandberth.lab.cluster.kind.network import ClusterNetwork, fence_official_node, must_be_closed
+from sandberth.lab.cluster.kind.network import TEST_CLUSTERS, ClusterNetwork, fence_official_node, must_be_closed
 from sandberth.lab.cluster.kind.nodeimage import AUTO, ensure_node_image, is_official
 from sandberth.lab.cluster.kind.privileges import kind_environment
 from sandberth.lab.cluster.kind.registry import route_registry
@@ -218,7 +219,11 @@ class KindCluster(Cluster):
 
     def _run_kind(self, kind: Path, state: KindState) -> None:
         config = self.directory / "kind.yaml"
-        config.write_text(kind_configuration(state.nodes, int(self.docker.info("MemTotal"))))
+        host = Resources(1000 * int(self.docker.info("NCPU")), int(self.docker.info("MemTotal")))
+        reserved = system_reserved(state.nodes, host)
+        if self.name.startswith(TEST_CLUSTERS):
+            del reserved["cpu"]  # Parallel tests need room for many idle Pods, even on a small host.
+        config.write_text(kind_configuration(state.nodes, reserved))
         argv = [str(kind), "create", "cluster", "--name", self.cluster, "--config", str(config), "--retain"]
         argv += ["--image", state.image, "--kubeconfig", str(self.kubeconfig)]
         environment = kind_environment(self.docker, state, self.cluster, self.directory / "kind-path")

@@ -1,17 +1,27 @@
-"""Builds the configuration file for `kind create cluster`."""
+"""Builds the configuration file for `kind create cluster`.
+
+Each kubelet sees the whole host, but measures only its own Pods. So the nodes have to divide it, or Pods could exhaust
+the host while every node looks half empty.
+"""
 
 import yaml
 
-_MIN_NODE_BYTES = 2 * 2**30  # kubeadm asks for this much, and the control plane's Pods are limited to it too.
+from sandberth.core.resources import Resources
+
+# All nodes get the same kubelet configuration. This is enough for the control plane's own Pods, which request 960m.
+MIN_NODE_SIZE = Resources(cpu_millicores=1000, memory_bytes=2 * 2**30)
 
 
-def kind_configuration(workers: int, host_memory_bytes: int) -> str:
-    """Return the YAML for a control plane and workers that divide the host's memory among them.
+def system_reserved(workers: int, host: Resources) -> dict[str, str]:
+    """Return what each kubelet must leave to the others. The mostly idle control plane counts only for memory."""
+    own_cpu = max(host.cpu_millicores // max(1, workers), MIN_NODE_SIZE.cpu_millicores)
+    own_memory = max(host.memory_bytes // (workers + 1), MIN_NODE_SIZE.memory_bytes)
+    reserved_cpu = max(0, host.cpu_millicores - own_cpu)
+    reserved_mebibytes = max(0, host.memory_bytes - own_memory) // 2**20
+    return {"cpu": f"{reserved_cpu}m", "memory": f"{reserved_mebibytes}Mi"}
 
-    Each kubelet sees all of it, so Pods could otherwise exhaust the host while every node looks half empty.
-    """
-    share = max(host_memory_bytes // (workers + 1), _MIN_NODE_BYTES)
-    reserved = {"memory": f"{max(0, host_memory_bytes - share) // 2**20}Mi"}
+
+def kind_configuration(workers: int, reserved: dict[str, str]) -> str:
     # On cgroup v1 the first is the default already.
     kubelet = {"singleProcessOOMKill": True, "podPidsLimit": 4096, "systemReserved": reserved}
     cluster = {

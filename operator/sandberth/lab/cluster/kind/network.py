@@ -11,12 +11,13 @@ import subprocess
 from pathlib import Path
 
 from sandberth.lab.cluster.errors import ClusterError
-from sandberth.lab.cluster.kind.docker import Docker
+from sandberth.lab.cluster.kind.docker import Docker, DockerError
 from sandberth.lab.cluster.kind.nodeimage import is_official
 from sandberth.lab.cluster.progress import Progress
 
 _CHAIN = "DOCKER-USER"  # Docker evaluates this iptables chain before its own rules.
-_TEST_CLUSTERS = "kindtest"  # The name prefix of the clusters that `make test-kind` creates.
+TEST_CLUSTERS = "kindtest"  # The name prefix of the clusters that `make test-kind` creates.
+_MTU_OPTION = "com.docker.network.driver.mtu"
 _FENCE_SCRIPT = Path(__file__).parent / "node" / "fence"
 # containerd depends on the firewall's systemd unit, so no Pod of a restarted node runs without the firewall.
 _FENCE_UNIT = """\
@@ -36,7 +37,7 @@ RequiredBy=containerd.service
 
 def must_be_closed(name: str, image: str) -> bool:
     """Return whether a new cluster of this name and node image gets firewalls."""
-    return name.startswith(_TEST_CLUSTERS) or not is_official(image)
+    return name.startswith(TEST_CLUSTERS) or not is_official(image)
 
 
 def fence_official_node(docker: Docker, node: str) -> None:
@@ -63,9 +64,21 @@ class ClusterNetwork:
 
     def create(self) -> None:
         """Create the network if it is missing."""
-        if not self._docker.succeeds("network", "inspect", self.name):
-            option = f"com.docker.network.bridge.name={self.bridge}"
-            self._docker.run("network", "create", "--driver=bridge", "--opt", option, self.name)
+        if self._docker.succeeds("network", "inspect", self.name):
+            return
+        options = ["--opt", f"com.docker.network.bridge.name={self.bridge}"]
+        if mtu := self._default_mtu():
+            options += ["--opt", f"{_MTU_OPTION}={mtu}"]
+        self._docker.run("network", "create", "--driver=bridge", *options, self.name)
+
+    def _default_mtu(self) -> str:
+        """Return that of Docker's default network, or "". Others do not inherit it, and would stall behind a VPN."""
+        template = '{{index .Options "' + _MTU_OPTION + '"}}'
+        try:
+            mtu = self._docker.run("network", "inspect", "bridge", "--format", template).strip()
+        except DockerError:
+            return ""
+        return mtu if mtu.isdecimal() else ""
 
     def fence(self, progress: Progress) -> None:
         """Add the host's firewall rule if it is missing."""
