@@ -85,7 +85,7 @@ spec:
   - expression: >-
       variables.oldNode == '' || variables.oldNode == null || (variables.spec.map(key, key) + variables.oldSpec.map(key, key))
       .all(key, key in ['lifetime', 'suspended'] || variables.spec[?key] == variables.oldSpec[?key])
-    message: "spec: spec is immutable once the Sandbox is placed on a node; only spec.lifetime may change, and spec.suspended"
+    message: "spec: spec is immutable once the Sandbox is placed on a node; only spec.lifetime may change, and spec.suspended. To change more, recreate it with kubectl replace --force, or suspend it first"
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

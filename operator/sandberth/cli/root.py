@@ -7,13 +7,13 @@ import io
 import os
 import sys
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
-from typer.core import TyperGroup
 
 from sandberth import __version__
 from sandberth.cli import completion, version
+from sandberth.cli.common.helppages import Command, Group
 from sandberth.cli.common.output import one_line
 from sandberth.cli.components import operator, reporter, scores
 from sandberth.cli.dashboard import command as dashboard
@@ -25,34 +25,23 @@ from sandberth.cli.sandboxes import access, lifecycle, listing, run, wait
 from sandberth.cli.sandboxes.program import ProgramCommand
 from sandberth.core.errors import SandberthError
 
-
-class _Root(TyperGroup):
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Remove the `<bool>` that Typer's help shows after options that take no value, in all commands."""
-        commands: list[Any] = [self]
-        for command in commands:
-            commands += getattr(command, "commands", {}).values()
-            for parameter in command.get_params(ctx):
-                if getattr(parameter, "is_flag", False):
-                    parameter.metavar = ""
-        return super().parse_args(ctx, args)
-
-
 app = typer.Typer(
     name="sandberth",
-    cls=_Root,
+    cls=Group,
     help="Spreads short-lived sandboxes over Kubernetes nodes by load, even in bursts.",
     no_args_is_help=True,
     context_settings={"help_option_names": ["--help", "-h"]},
     add_completion=False,
     pretty_exceptions_enable=False,
-    rich_markup_mode="rich",
+    rich_markup_mode=None,
 )
 _USE = "Use Sandboxes"
 _INSPECT = "Operate a cluster"
 _TRY = "Try and measure"
 _PARTS = "Programs of an installation"
-_use, _inspect, _try, _part = (partial(app.command, rich_help_panel=each) for each in (_USE, _INSPECT, _TRY, _PARTS))
+_use, _inspect, _try, _part = (
+    partial(app.command, cls=Command, rich_help_panel=each) for each in (_USE, _INSPECT, _TRY, _PARTS)
+)
 _use("run", cls=ProgramCommand)(run.run_program)
 _use("exec", cls=ProgramCommand)(access.exec_command)
 _use("logs")(access.show_logs)
@@ -116,10 +105,8 @@ def main() -> None:
         context = getattr(error, "ctx", None)  # Typer does not export the class of usage errors, which have one.
         command = name if context is None else context.command_path
         message = error.format_message().rstrip(".")
-        # A command group that is called without a subcommand prints its help and raises an error with no message.
-        if message:
-            full_stop = "" if message.endswith(("?", "!")) else "."
-            typer.echo(f"sandberth: {one_line(message)}{full_stop} See {command} --help.", err=True)
+        full_stop = "" if message.endswith(("?", "!")) else "."
+        typer.echo(f"sandberth: {one_line(message)}{full_stop} See {command} --help.", err=True)
         code = error.exit_code
     except SandberthError as error:
         typer.echo(f"sandberth: {one_line(str(error))}", err=True)

@@ -49,13 +49,19 @@ def is_only_a_size(sandbox: Sandbox) -> bool:
 def manifest_of(text: str, namespace: str) -> dict[str, Any]:
     """Return the only Sandbox in YAML text. `namespace` is the default namespace. Raises InvalidManifest."""
     try:
-        found = [document for document in _objects(read_documents(text)) if _is_sandbox(document)]
+        documents = read_documents(text)
     except ValueError as error:
         raise InvalidManifest(f"invalid YAML: {error}") from error
+    found = [document for document in _objects(documents) if _is_sandbox(document)]
     if any("apiVersion" not in document for document in found):
         raise InvalidManifest(f"apiVersion is missing; it is {names.API_VERSION}{paste_hint(text)}")
     if len(found) != 1:
-        fix = paste_hint(text) or "; check kind and apiVersion"
+        if found:
+            fix = "; ask about one at a time, with --count for equal ones"
+        elif not any(documents):
+            fix = "; it is empty"
+        else:
+            fix = paste_hint(text) or "; check kind and apiVersion"
         raise InvalidManifest(f"it must hold one Sandbox of {names.API_VERSION}, not {len(found)}{fix}")
     metadata = found[0].get("metadata") or {}
     if not isinstance(metadata, Mapping):

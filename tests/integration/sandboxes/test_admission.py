@@ -22,7 +22,10 @@ from tests.integration.support.stored import schema_disabled
 
 pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.usefixtures("no_operator")]
 
-IMMUTABLE = "spec is immutable once the Sandbox is placed on a node; only spec.lifetime may change"
+IMMUTABLE = (
+    "spec is immutable once the Sandbox is placed on a node; only spec.lifetime may change, and spec.suspended. "
+    "To change more, recreate it with kubectl replace --force, or suspend it first"
+)
 
 
 def patch(

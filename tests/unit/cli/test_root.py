@@ -7,13 +7,13 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import pytest
 import typer
 from typer.main import get_command
-from typer.testing import CliRunner
 
 from sandberth import __version__
 from sandberth.cli.components.operator import lease_seconds
@@ -124,6 +124,9 @@ def test_missing_kubeconfig_prints_one_error_line_and_exits_with_1(command: str)
     assert "/nowhere/kubeconfig" in result.stderr
 
 
+ROOT_COMMAND = get_command(app)
+
+
 def commands(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
     """Yield the path of every command that can be run, such as ("cluster", "up")."""
     below: dict[str, Any] = getattr(command, "commands", {})
@@ -133,9 +136,9 @@ def commands(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ..
         yield from commands(each, (*path, name))
 
 
-@pytest.mark.parametrize("words", list(commands(get_command(app))), ids=" ".join)
+@pytest.mark.parametrize("words", list(commands(ROOT_COMMAND)), ids=" ".join)
 def test_help_of_every_command_has_an_example_that_uses_that_command(words: tuple[str, ...]) -> None:
-    command: Any = get_command(app)
+    command: Any = ROOT_COMMAND
     for word in words:
         command = command.commands[word]
 
@@ -159,7 +162,7 @@ def test_help_option_prints_usage_and_exits_with_0(arguments: list[str]) -> None
 def test_help_shows_no_value_after_options_that_take_none(arguments: list[str]) -> None:
     text = run(*arguments, "--help").stdout
 
-    assert re.search(r"--help +-h +Show this message", text)
+    assert re.search(r"-h, --help\n +Show this message", text)
     assert "<bool>" not in text
 
 
@@ -222,14 +225,57 @@ def test_sandbox_name_argument_accepts_the_same_forms_as_kubectl(words: str) -> 
     assert name_of(words.split()) == "box"
 
 
-@pytest.mark.parametrize("command", sorted(typer.main.get_command(app).commands))
-def test_help_of_every_cli_command_and_command_group_has_an_example(command):
-    assert "Example" in CliRunner().invoke(app, [command, "--help"]).output
+@pytest.mark.parametrize("words", [("cluster",), *commands(ROOT_COMMAND)], ids=" ".join)
+def test_help_has_examples_and_its_text_fills_80_columns(words, capsys):
+    ROOT_COMMAND.main([*words, "--help"], "sandberth", standalone_mode=False, terminal_width=80)
+
+    introduction, rest = capsys.readouterr().out.split("\nExamples:\n")
+    _examples, _, options = rest.partition("\n\n")
+    _usage, *paragraphs = introduction.split("\n\n")
+    descriptions = re.findall(r"(?:^ {6}\S.*\n)+", options, re.MULTILINE)
+    assert descriptions
+    for text in paragraphs + descriptions:
+        for line, following in pairwise(text.splitlines()):
+            assert len(line) <= 80 < len(f"{line} {following.split()[0]}")
+
+
+@pytest.mark.parametrize("group", [[], ["cluster"]])
+def test_group_without_a_command_prints_its_help(run_in_process, group):
+    result = run_in_process(*group)
+
+    assert (result.returncode, result.stderr) == (2, "")
+    assert "\nOptions:\n" in result.stdout
+
+
+@pytest.mark.parametrize(
+    ("command", "advice"), [("explain", "`sandberth explain q5 -n team`"), ("logs", "`q5 -n team`")]
+)
+def test_name_with_a_namespace_is_answered_with_the_right_form(run_in_process, command, advice):
+    assert advice in run_in_process(command, "team/q5").stderr
+
+
+A_SANDBOX = "apiVersion: sandberth.dev/v1alpha1\nkind: Sandbox\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("", "it is empty"),
+        ("\ufeff# nothing\r\n---\r\n", "it is empty"),
+        (f"{A_SANDBOX}---\n{A_SANDBOX}", "ask about one at a time"),
+        ("apiVersion: v1\nkind: Pod\n", "check kind and apiVersion"),
+    ],
+)
+def test_what_if_says_why_a_file_does_not_hold_one_sandbox(run_in_process, tmp_path, text, advice):
+    file = tmp_path / "sandbox.yaml"
+    file.write_text(text)
+
+    assert advice in run_in_process("what-if", "-f", str(file)).stderr
 
 
 @pytest.mark.parametrize("group", ["", "cluster", "flags"])
 def test_summary_of_every_command_fits_on_one_line_of_an_80_column_terminal(group):
-    root = get_command(app)
+    root = ROOT_COMMAND
     members = (root.commands[group] if group else root).commands
 
     summaries = [command.help.split("\n\n")[0] for command in members.values() if not command.hidden]

@@ -380,3 +380,18 @@ def test_failed_pod_names_the_container_that_failed_and_not_the_sidecar_that_was
     pod = convert_pod(a_pod(spec={"initContainers": [sidecar, seed]}, status=status))
 
     assert (pod.exit_container, pod.exit_code) == ("seed", 3)
+
+
+@pytest.mark.parametrize(
+    ("restart_policy", "started", "awaited"), [("Always", True, ""), ("Always", False, "first"), (None, True, "first")]
+)
+def test_running_init_container_holds_a_pod_up_unless_it_is_a_sidecar_that_has_started(
+    restart_policy, started, awaited
+):
+    spec = {"initContainers": [{"name": "first", "restartPolicy": restart_policy}], "containers": [{"name": "main"}]}
+    first = {"name": "first", "started": started, "ready": False, "state": {"running": {}}}
+    status = {"phase": "Pending", "initContainerStatuses": [first]}
+
+    pod = convert_pod({"metadata": {"name": "box", "namespace": "team", "uid": "1"}, "spec": spec, "status": status})
+
+    assert pod.awaited_init_container == awaited

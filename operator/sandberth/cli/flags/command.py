@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from sandberth.cli.common.helppages import Command, Group
 from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer, printable
 from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfig, NoAnswer, ask
 from sandberth.kube import names
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
     from sandberth.flags import Reading
     from sandberth.kube.api.client import Client
 
-app = typer.Typer(name="flags", invoke_without_command=True, rich_markup_mode="rich")
+app = typer.Typer(name="flags", invoke_without_command=True, cls=Group)
 
 _ATTEMPTS = 5
 _BINARY = "(binaryData)"
@@ -113,7 +114,7 @@ def show_flags(
     list_flags(kubeconfig, context, namespace, output)
 
 
-@app.command("list")
+@app.command("list", cls=Command)
 def list_flags(
     kubeconfig: Kubeconfig = None,
     context: Context = None,
@@ -136,7 +137,7 @@ def list_flags(
     print_answer(output, _COLUMNS, [_row(flag) for flag in flags], document, [flag["key"] for flag in flags])
 
 
-@app.command("get")
+@app.command("get", cls=Command)
 def get_flag(
     key: Annotated[str, typer.Argument(metavar="KEY", help="A flag.", autocompletion=complete_key)],
     kubeconfig: Kubeconfig = None,
@@ -230,7 +231,7 @@ def _reading(state: StoredFlags) -> "Reading":
     return effective_flags(state.body, state.last_good, state.backup_lines)
 
 
-@app.command("set")
+@app.command("set", cls=Command)
 def set_flags(
     settings: Annotated[
         list[str],
@@ -251,7 +252,7 @@ def set_flags(
     _apply(dict(checked(settings)), kubeconfig, context, namespace, dry_run=dry_run)
 
 
-@app.command("unset")
+@app.command("unset", cls=Command)
 def unset_flags(
     keys: Annotated[
         list[str], typer.Argument(metavar="KEY", help="Flags, or unknown keys.", autocompletion=complete_key)

@@ -81,7 +81,7 @@ def show_explanation(
         _print_pod(ask(kubeconfig, context, about_pod), output)
         return
     try:
-        name = name_of(what)
+        name = name_of(what, command="sandberth explain ")
     except typer.BadParameter as error:
         raise typer.BadParameter(f"{error.message}; for a Pod use pod/NAME") from error
 

@@ -16,6 +16,7 @@ import typer
 
 from sandberth.cli.common.checking import checked_by
 from sandberth.cli.common.durations import duration_seconds
+from sandberth.cli.common.helppages import Command, Group
 from sandberth.cli.common.outcome import command_folder, interruptible, one_line_errors, this_command
 from sandberth.cli.common.output import TableOrJson
 from sandberth.cli.lab import kindcluster
@@ -31,7 +32,7 @@ app = typer.Typer(
     name="cluster",
     help="Start and stop a test cluster on this machine.\n\nExample: sandberth cluster up --nodes 3",
     no_args_is_help=True,
-    rich_markup_mode=None,
+    cls=Group,
 )
 
 _LOCAL_OPTIONS = ("kubelets", "scheduler", "node_cpu", "node_memory", "node_pods", "audit", "report_interval", "usage")
@@ -96,7 +97,7 @@ def require_cluster_sources() -> None:
             )
 
 
-@app.command()
+@app.command(cls=Command)
 def up(
     context: typer.Context,
     *,
@@ -210,7 +211,7 @@ def _existing_options(cluster: "LocalCluster", asked: ClusterOptions, context: t
     return cluster.options
 
 
-@app.command()
+@app.command(cls=Command)
 def build(
     context: typer.Context, provider: ProviderOption = Provider.LOCAL, kubelets: KubeletsOption = Kubelets.KWOK
 ) -> None:
@@ -234,7 +235,7 @@ def build(
     typer.echo(f"the programs of the local cluster are in {programs_directory()}")
 
 
-@app.command()
+@app.command(cls=Command)
 def image(
     tag: Annotated[str, typer.Option(help="Name of the image.")] = "sandberth:dev",
     base: Annotated[
@@ -254,7 +255,7 @@ def image(
         kindcluster.image(tag, base)
 
 
-@app.command()
+@app.command(cls=Command)
 def load(
     images: Annotated[list[str], typer.Argument(help="Local Docker images.")],
     name: Name = "default",
@@ -273,7 +274,7 @@ def load(
         kindcluster.load(cluster, images)
 
 
-@app.command()
+@app.command(cls=Command)
 def down(
     name: Name = "default",
     provider: ExistingProvider = None,
@@ -295,7 +296,7 @@ def down(
         typer.echo(f"its logs are in {cluster.directory / 'logs'}")
 
 
-@app.command()
+@app.command(cls=Command)
 def status(
     name: Name = "default",
     provider: ExistingProvider = None,
@@ -317,7 +318,7 @@ def status(
         raise typer.Exit(1)
 
 
-@app.command()
+@app.command(cls=Command)
 def env(name: Name = "default", provider: ExistingProvider = None) -> None:
     """Print the shell lines that point kubectl at a cluster.
 

@@ -87,14 +87,18 @@ def list_sandboxes(
     )
 
 
-def name_of(words: list[str]) -> str:
+def name_of(words: list[str], command: str = "") -> str:
     """Return the name in `NAME`, `sandbox/NAME` or `sandbox NAME`. Raises BadParameter for anything else."""
     parts = words[0].split("/") if len(words) == 1 else words
     if len(parts) == 1 and parts[0]:
         return parts[0]
     if len(parts) == 2 and parts[0].lower() in _KINDS and parts[1] and "/" not in parts[1]:
         return parts[1]
-    raise typer.BadParameter(f"{' '.join(words)!r} is not NAME, sandbox/NAME or sandbox NAME")
+    problem = f"{' '.join(words)!r} is not NAME, sandbox/NAME or sandbox NAME"
+    if len(words) == 1 and len(parts) == 2 and all(parts):
+        namespace, name = parts
+        problem += f"; if {namespace} is its namespace, write `{command}{name} -n {namespace}`"
+    raise typer.BadParameter(problem)
 
 
 def is_asked_for(sandbox: Mapping[str, Any], phases: Collection[Phase] | None, nodes: Collection[str] | None) -> bool:

@@ -7,7 +7,8 @@ from importlib.util import find_spec
 from typing import Annotated, Any
 
 import typer
-from typer.core import TyperCommand
+
+from sandberth.cli.common.helppages import Command
 
 Stdin = Annotated[bool, typer.Option("--interactive", "--stdin", "-i", help="Send standard input to the program.")]
 Tty = Annotated[bool, typer.Option("--tty", "-t", help="Give the program a terminal.")]
@@ -19,7 +20,7 @@ Env = Annotated[
 _ISOLATION_OPTIONS = frozenset({"--network", "--run-as", "--runtime-class", "--runtime"})
 
 
-class ProgramCommand(TyperCommand):
+class ProgramCommand(Command):
     """Accepts docker's `OPTIONS NAME COMMAND` and kubectl's `NAME OPTIONS -- COMMAND`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:

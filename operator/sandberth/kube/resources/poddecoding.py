@@ -157,7 +157,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         waiting_reason=waiting.reason if waiting else "",
         waiting_message=waiting.message if waiting else "",
         start_failure=first_start_failure(containers),
-        awaited_init_container=awaited_init_container(status) if init else "",
+        awaited_init_container=awaited_init_container(spec, status) if init else "",
         start_hash=0 if spec.host_network else _start_hash(spec),
         started_at=_start_time(status),
         ran=main_ran or any(map(shows_run, init)),

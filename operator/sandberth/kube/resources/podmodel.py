@@ -121,6 +121,7 @@ class ContainerState(Slim):
 class ContainerStatus(Slim):
     name: str = ""
     ready: bool = False
+    started: bool | None = None
     restart_count: int = 0
     state: ContainerState | None = None
     last_state: ContainerState | None = None

@@ -35,13 +35,16 @@ def first_waiting(containers: Iterable[ContainerStatus]) -> Waiting | None:
     return waits[0] if waits else None
 
 
-def awaited_init_container(status: PodStatus) -> str:
+def awaited_init_container(spec: PodSpec, status: PodStatus) -> str:
     """Return the running init container that holds up a Pod, or "". They start in order, so it is the last one."""
     if status.phase != "Pending":
         return ""
+    sidecars = {each.name for each in spec.init_containers or () if each.restart_policy == "Always"}
     for container in reversed(status.init_container_statuses or ()):
         is_running = container.state is not None and container.state.running is not None
-        if is_running and not container.ready:  # A sidecar that is ready holds nothing up.
+        # An ordinary init container has `started` too, but the kubelet waits for its end.
+        is_started_sidecar = container.name in sidecars and container.started
+        if is_running and not container.ready and not is_started_sidecar:
             return container.name
     return ""
 
