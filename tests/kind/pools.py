@@ -9,8 +9,8 @@ SIZE = {"cpu": "100m", "memory": "48Mi"}
 def ready_pod(cluster, namespace, start, **template):
     """Create a SandboxPool of size one, and return its Pod once a Sandbox can claim it.
 
-    A Sandbox that must start warm should ask for the Pod's node. If an overloaded kubelet misses one measurement, its
-    node gets a penalty, and a cold start would otherwise win.
+    A Sandbox that must start warm should ask for the Pod's node. Parallel tests can make that node so busy that a
+    cold start would otherwise win.
     """
     if "podTemplate" not in template:
         template |= RUNTIME

@@ -16,6 +16,7 @@ from random import Random
 from typing import Any, Final
 
 from sandberth.core.errors import SandberthError
+from sandberth.core.nodes.report import USAGE_EXPIRES_AFTER_INTERVALS
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.retries import EQUAL_JITTER, pause_seconds, retry_after_seconds
 from sandberth.kube.resources.pods import PodFacts
@@ -31,6 +32,7 @@ from sandberth.reporter.writing import ReportApi, WriteOutcome, Writer
 LOG = logging.getLogger(__name__)
 _FIRST_RETRY_SECONDS: Final = 1.0
 _SILENT_SECONDS: Final = 300.0
+_RETRY_STATS_FOR_INTERVALS: Final = USAGE_EXPIRES_AFTER_INTERVALS - 1
 
 
 class NotYetError(SandberthError):
@@ -74,6 +76,7 @@ class KubeletReporter:
         self._failures = 0  # The number of attempts to report that have failed in a row.
         self._retry: asyncio.TimerHandle | None = None
         self._ticked_at = clock()
+        self._retry_stats_until_s = 0.0
         self._reports = ProblemLog(LOG, f"Node {settings.node_name} is reported.")
         self._stats = ProblemLog(LOG, "The kubelet's stats are back; reports include usage.")
         self._lists = ProblemLog(LOG, "All pods of the kubelet can be read again.")
@@ -162,15 +165,22 @@ class KubeletReporter:
         return capacity
 
     async def _usage(self) -> KubeletUsage | None:
-        """Return the node's usage, or None if it is disabled or unknown."""
+        """Return the node's usage, or None if it is disabled or unknown.
+
+        While the last measurement still counts, a timeout fails the whole report, which is then retried. One without
+        usage would replace that measurement, and the node's penalty would make Sandboxes pass over its warm Pods.
+        """
         if self.settings.usage is not UsageSource.METRICS:
             return None
         try:
             used = await self._kubelet.usage()
         except KubeletError as error:
+            if error.is_timeout and self._clock() < self._retry_stats_until_s:
+                raise
             self._stats.begin(error.cause, f"Reports leave usage out: {error}")
             return None
         self._stats.end()
+        self._retry_stats_until_s = self._clock() + _RETRY_STATS_FOR_INTERVALS * self.settings.interval_seconds
         return used
 
     async def _snapshot(self) -> tuple[tuple[PodFacts, ...], NodeSnapshot]:

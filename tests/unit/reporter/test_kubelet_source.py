@@ -504,3 +504,18 @@ async def test_reporter_metrics_count_reports_and_pods() -> None:
     assert 'sandberth_reporter_reports_total{outcome="written"} 2\n' in text
     assert 'sandberth_reporter_reports_total{outcome="failed"} 1\n' in text
     assert "sandberth_reporter_pods 1\n" in text
+
+
+async def test_last_measurement_stays_in_force_for_two_intervals_while_the_statistics_time_out() -> None:
+    harness = Harness()
+    await harness.tick()
+    harness.kubelet.stats_fault = KubeletError("TimeoutError", "no response")
+
+    harness.now_s += SETTINGS.interval_seconds
+    await harness.tick()
+    assert harness.server.accepted == [(1, 1)]
+
+    harness.now_s += SETTINGS.interval_seconds
+    await harness.tick()
+    assert harness.server.accepted == [(1, 1), (1, 2)]
+    assert harness.server.report.get("used") is None
