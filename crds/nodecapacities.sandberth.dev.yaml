@@ -21,7 +21,7 @@ spec:
       status: {}
     additionalPrinterColumns:
     - {name: Schedulable, type: string, jsonPath: '.status.conditions[?(@.type=="Schedulable")].status', description: Whether the node accepts Sandboxes without tolerations}
-    # The first match is shown, so the report fills in for an older operator.
+    # The first match is shown, so the operator can correct an outdated report.
     - {name: CPU, type: string, jsonPath: ".status['view','report'].capacity.cpu", description: Allocatable CPU of the node}
     - {name: Allocated, type: string, jsonPath: .status.report.allocated.cpu, description: Allocated CPU in the last report}
     - {name: Accounted, type: string, jsonPath: .status.view.accounted.cpu, description: CPU that placement counts for the node}
@@ -153,7 +153,7 @@ spec:
                 required: [accounted]
                 properties:
                   capacity:
-                    description: Allocatable resources of the Node, which placement uses. Those in the report can be outdated.
+                    description: Allocatable resources of the Node, which placement uses. Present only while those in the report differ.
                     type: object
                     required: [cpu, memory]
                     properties:

@@ -382,3 +382,41 @@ def test_dashboard_shows_pools_and_warm_pods_only_while_pools_exist(browser: Bro
 
         server.show(a_snapshot(a_row("node-1")))
         expect(page.locator("#pools")).to_be_hidden()
+
+
+def test_bars_of_a_few_sandboxes_on_large_nodes_are_visible_at_once(browser, server):
+    idle = {"cpu": 192_000, "unconfirmed": 0, "in_progress": 0, "reported": 0, "used": 0}
+    server.show(a_snapshot(a_row("a", confirmed=1_000, **idle), a_row("b", confirmed=2_000, **idle)))
+
+    with visit(browser, server.url, reduced_motion="reduce") as visitor:
+        visitor.is_live()
+
+        assert visitor.row("a").locator(".confirmed").bounding_box()["width"] > 30
+        expect(visitor.page.locator("#end")).to_have_text("0.5 %")
+
+
+CLIPPED = """() => {
+  const canvas = document.createElement("canvas").getContext("2d");
+  const arrowWidth = 40;
+  const options = [...document.querySelectorAll("option")].filter(option => {
+    canvas.font = getComputedStyle(option.parentElement).font;
+    return canvas.measureText(option.text).width + arrowWidth > option.parentElement.clientWidth;
+  });
+  const boxes = [...document.querySelectorAll("section, dl, dd, .scrolls")].filter(e => e.scrollWidth > e.clientWidth);
+  return [...options, ...boxes].map(e => e.textContent.slice(0, 50));
+}"""
+
+
+def test_phone_shows_the_mode_and_the_problems_and_clips_nothing(browser, server):
+    counts = {"desired": 9, "ready": 2, "starting": 1, "used": 4, "hits": 1200, "misses": 6}
+    pool = {"namespace": "team", "name": "agents", "reason": "GivingWay", **counts}
+    server.show(a_busy_moment() | {"problems": [MARKUP, "w" * 100], "pools": [pool]})
+
+    with visit(browser, server.url, viewport={"width": 390, "height": 1500}, is_mobile=True) as visitor:
+        visitor.is_live()
+
+        visitor.screenshot("phone-problems")
+        expect(visitor.page.locator("#accounting")).to_be_in_viewport()
+        expect(visitor.page.locator("#problems li").first).to_have_text(MARKUP)
+        assert visitor.page.evaluate(CLIPPED) == []
+        assert visitor.poor_contrast() == []

@@ -126,6 +126,7 @@ function drawPools(pools) {
     const counts = [p.desired, p.ready, p.starting, p.used, p.hits, p.misses].map(n => n === null ? "–" : whole.format(n));
     if (!tr.cells.length) tr.append(make("td", "name"), ...counts.map(() => make("td", "number")), make("td", "tag"));
     [`${p.namespace}/${p.name}`, ...counts, p.reason ?? "–"].forEach((text, k) => put(tr.cells[k], text));
+    for (const cell of tr.cells) cell.dataset.label = body.parentElement.rows[0].cells[cell.cellIndex].textContent;
     tr.lastChild.dataset.tone = HEALTHY.has(p.reason) ? "" : "warn";
   });
 }

@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Any
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.nodes.conditions import REPORT_MESSAGES, fresh_reason, is_cpu_saturated, schedulability_of
+from sandberth.control.nodes.conditions import STALE_MESSAGE, fresh_reason, is_cpu_saturated, schedulability_of
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.core.accounting.modes import AccountingMode
@@ -18,7 +18,7 @@ from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import capacity_path, node_path
 from sandberth.kube.api.retries import failure_of, pause_after
-from sandberth.kube.names import CpuSaturatedReason, NodeCapacityCondition
+from sandberth.kube.names import CpuSaturatedReason, FreshReason, NodeCapacityCondition
 from sandberth.kube.resources.nodecapacity import Amounts, FailingStarts, NodeCapacity, NodeCapacityView
 from sandberth.kube.resources.objects import Condition, next_condition
 
@@ -131,13 +131,12 @@ class Capacities:
         now_s = state.now_s()
         conditions = self._next_conditions(capacity, node, now, now_s)
         view = view_of(node, state.flags.mode, now_s)
-        storable = view if self._crd_keeps_capacity else view.model_copy(update={"capacity": None})
+        corrected = view.model_copy(update={"capacity": _corrected_capacity(node, capacity)})
+        storable = corrected if self._crd_keeps_capacity else view
         if capacity.status.view == storable and capacity.status.conditions == conditions:
             return False
-        view_patch = {
-            "failingStarts": None,  # If the view has none, this null makes the merge patch remove the stored value.
-            **view.to_api(),
-        }
+        # Where the view has no value, a null makes the merge patch remove the stored one.
+        view_patch = {"capacity": None, "failingStarts": None, **corrected.to_api()}
         patch: dict[str, Any] = {
             "status": {"view": view_patch, "conditions": [condition.to_api() for condition in conditions]}
         }
@@ -149,7 +148,8 @@ class Capacities:
                 if latest:
                     state.stores.observe_capacity(latest)
             raise
-        self._crd_keeps_capacity = "capacity" in patched["status"]["view"]
+        if corrected.capacity is not None:
+            self._crd_keeps_capacity = "capacity" in patched["status"]["view"]
         state.stores.observe_capacity(patched)
         return True
 
@@ -159,9 +159,8 @@ class Capacities:
         """Return the conditions Fresh and Schedulable, and CpuSaturated while it is true."""
         is_fresh, freshness = fresh_reason(node.account, now_s)
         old_fresh = capacity.status.condition(NodeCapacityCondition.FRESH)
-        fresh = next_condition(
-            old_fresh, NodeCapacityCondition.FRESH, is_fresh, freshness, now, message=REPORT_MESSAGES[freshness]
-        )
+        message = STALE_MESSAGE if freshness is FreshReason.STALE else ""
+        fresh = next_condition(old_fresh, NodeCapacityCondition.FRESH, is_fresh, freshness, now, message=message)
 
         is_schedulable, reason, message, _ = schedulability_of(node, self._state.flags.best_of_k_max_overcommit, now_s)
         old_schedulable = capacity.status.condition(NodeCapacityCondition.SCHEDULABLE)
@@ -188,15 +187,23 @@ def _settings_of(capacity: NodeCapacity) -> dict[str, Any]:
     return capacity.spec.model_dump(by_alias=True, exclude_defaults=True)
 
 
+def _corrected_capacity(node: Node, capacity: NodeCapacity) -> Amounts | None:
+    """Return the Node's allocatable size if its report has another. A reporter learns it only when it starts."""
+    report = capacity.status.report
+    if report is None or report.capacity is None:
+        return None
+    allocatable = node.facts.allocatable
+    actual = Amounts(cpu=format_cpu(allocatable.cpu_millicores), memory=format_bytes(allocatable.memory_bytes))
+    return None if actual == report.capacity else actual
+
+
 def view_of(node: Node, mode: AccountingMode, now_s: float) -> NodeCapacityView:
     """Return a node's `status.view`: the CPU and memory that placement counts, and the number of Sandboxes."""
     account = node.account
     health = node.health
     accounted = account.accounted(mode, now_s)
     failing = FailingStarts(namespaces=tuple(sorted(health.namespaces)), cause=health.cause)
-    allocatable = node.facts.allocatable
     return NodeCapacityView(
-        capacity=Amounts(cpu=format_cpu(allocatable.cpu_millicores), memory=format_bytes(allocatable.memory_bytes)),
         accounted=Amounts(cpu=format_cpu(accounted.cpu_millicores), memory=format_bytes(accounted.memory_bytes)),
         in_progress=account.optimistic.creates_in_progress,
         unconfirmed=unconfirmed_among(account.allocations.values(), account.report).pods,

@@ -11,14 +11,10 @@ from sandberth.core.wording import counted
 from sandberth.kube.names import FreshReason, SchedulableReason
 
 _SATURATED_CPU_PERCENT = 95
-REPORT_MESSAGES = {
-    FreshReason.REPORTED: "",
-    FreshReason.NO_REPORT: "it has no report, so its usage is unknown; if that lasts, check its reporter",
-    FreshReason.STALE: (
-        f"its report is stale: none has come for over {USAGE_EXPIRES_AFTER_INTERVALS} intervals, "
-        "so its usage is unknown; check its reporter"
-    ),
-}
+STALE_MESSAGE = (
+    f"its report is stale: none has come for over {USAGE_EXPIRES_AFTER_INTERVALS} intervals, "
+    "so its usage is unknown; check its reporter"
+)
 
 
 class Schedulability(NamedTuple):
@@ -81,9 +77,9 @@ def _why_full(node: Node, overcommit_percent: int) -> str:
 
 def _by_report(freshness: Freshness) -> Schedulability:
     if freshness is Freshness.NO_REPORT:
-        return Schedulability(True, SchedulableReason.NO_REPORT, REPORT_MESSAGES[FreshReason.NO_REPORT])
+        return Schedulability(True, SchedulableReason.NO_REPORT)
     if freshness is Freshness.STALE:
-        return Schedulability(True, SchedulableReason.STALE, REPORT_MESSAGES[FreshReason.STALE])
+        return Schedulability(True, SchedulableReason.STALE, STALE_MESSAGE)
     return Schedulability(True, SchedulableReason.SCHEDULABLE)
 
 
@@ -116,7 +112,7 @@ def problem_of(node: Node, now_s: float) -> NodeProblem | None:
         return NodeProblem(SchedulableReason.STARTS_FAILING, f"{subject}: {message}")
     _, freshness = fresh_reason(node.account, now_s)
     if freshness is FreshReason.STALE:
-        return NodeProblem(freshness, f"{subject}: {REPORT_MESSAGES[freshness]}")
+        return NodeProblem(freshness, f"{subject}: {STALE_MESSAGE}")
     return None
 
 
