@@ -30,6 +30,7 @@ pytestmark = pytest.mark.integration
 POOL = ("node-1", "node-2")
 PER_NODE = 16  # The alert for imbalance needs over ten Sandboxes for each node of the cluster.
 ACCOUNTING = "sandbox-placement-optimistic-resource-accounting"
+NO_DRIFT = 'drift_cpu_cores{view="metrics"} 0.0'
 TOLERATIONS = [{"key": "dedicated", "operator": "Exists"}]
 
 
@@ -95,7 +96,7 @@ class Site:
 
     def wait_until_healthy(self):
         self.wait_until_shown("dashboard", r"(?s)none is waiting.*\b2 of 3.*none is stale.*\b0\.000")
-        self.wait_until_shown("metrics", r'ledger_drift_cpu_cores{view="metrics"} 0.0')
+        self.wait_until_shown("metrics", NO_DRIFT)
 
 
 def a_spec(**placement):
@@ -146,6 +147,7 @@ def test_no_view_complains_about_the_healthy_cluster(site, tmp_path):
     assert value_of(site.metrics(), "sandberth_imbalance_cv") == 0
     assert "dedicated" in site.visitor.row("node-1").inner_text()
     assert site.visitor.page.locator("#problems").is_hidden()
+    assert site.visitor.page.locator("[data-tone=warn]:visible, [data-tone=bad]:visible").count() == 0
     assert "WARNING" not in site.log()
     assert site.events() == ""
     assert "no node takes Sandboxes" not in site.sandberth("doctor")
@@ -270,7 +272,7 @@ FAULTS = {
     ),
     "imbalance": Fault(
         partial(more_sandboxes, count=1, spec=on("node-1") | {"resources": {"cpu": "48", "memory": "1Gi"}}),
-        {"top": "held: CV 0.600", "dashboard": "0.600", "metrics": r'(?s)view="metrics"} 0.0.*_cv 0.(6|5999)'},
+        {"top": "held: CV 0.600", "dashboard": "0.600", "metrics": rf"(?s){NO_DRIFT}.*_cv 0.(6|5999)"},
         "SandberthImbalance",
         placements=1,
     ),

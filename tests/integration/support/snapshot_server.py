@@ -37,6 +37,7 @@ def a_row(name: str, **fields: Any) -> list[Any]:
         "warm": 0,
         "warm_cpu": 0,
         "dedicated": False,
+        "for_system": False,
         "message": "",
         **fields,
     }

@@ -29,6 +29,7 @@ function read(table) {
     n.share = n.limit ? n.held / n.limit : 0;
     n.open = n.dedicated || OPEN.has(n.schedulable);
     [n.state, n.tone] = STATES[n.schedulable] || [n.schedulable, "warn"];
+    if (n.for_system && n.schedulable === "Tainted") n.tone = "";
     if (n.dedicated) [n.state, n.tone] = ["dedicated", ""];
     if (n.open && n.fresh !== "Reported") [n.state, n.tone] = STATES[n.fresh] || STATES.Stale;
     return n;

@@ -38,6 +38,7 @@ class Row(NamedTuple):
     # The CPU of the node's warm Pods. It is already included in the total CPU that the node's Pods occupy.
     warm_cpu: int
     dedicated: bool  # It works, for Sandboxes that tolerate its taints.
+    for_system: bool  # Its taints are those of a control plane, and so no reason for concern.
     message: str  # That of its condition Schedulable, unless it may quote a Sandbox.
 
 
@@ -107,6 +108,7 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
     allocatable = node.facts.allocatable
     age = account.report_age_seconds(now_s)
     used = None if account.report is None else account.report.used
+    taints = node.facts.hard_taints
     _, fresh = fresh_reason(account, now_s)
     schedulability = schedulability_of(node, overcommit_percent, now_s)
     return Row(
@@ -130,6 +132,7 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
         warm=account.warm,
         warm_cpu=account.score.warm_cpu,
         dedicated=schedulability.needs_only_toleration,
+        for_system=bool(taints) and all(taint.is_for_system_pods for taint in taints),
         message="" if node.health.is_failing else schedulability.message,
     )
 

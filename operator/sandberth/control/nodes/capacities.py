@@ -170,15 +170,9 @@ class Capacities:
         if not is_cpu_saturated(node, now_s):
             return fresh, schedulable
 
-        message = "it has promised more CPU than it has, and uses nearly all of it"
         old_saturated = capacity.status.condition(NodeCapacityCondition.CPU_SATURATED)
         saturated = next_condition(
-            old_saturated,
-            NodeCapacityCondition.CPU_SATURATED,
-            True,
-            CpuSaturatedReason.OVERCOMMITTED,
-            now,
-            message=message,
+            old_saturated, NodeCapacityCondition.CPU_SATURATED, True, CpuSaturatedReason.OVERCOMMITTED, now
         )
         return fresh, schedulable, saturated
 
