@@ -86,7 +86,8 @@ def verdicts(results: Results) -> Iterator[Verdict]:
         if outage := results.get("after-outage"):
             yield Verdict(f"after an outage, {title}: most starts on one node", outage[contender]["most_on_a_node"], 25)
     if learned := results.get("hidden-load-learned"):
-        yield Verdict("hidden load, usage learned: CV of real load", learned[SANDBOX_TARGET]["cv_real"], 0.10)
+        ratio = learned[SANDBOX_TARGET]["cv_real"] / learned[POD_TARGET]["cv_real"]
+        yield Verdict("hidden load, usage learned: CV of real load, relative to kube-scheduler", ratio, 0.65)
     if mixed := results.get("mixed-memory"):
         yield Verdict("mixed memory sizes: CV of the Sandboxes' memory", mixed[SANDBOX_TARGET]["cv_memory"], 0.16)
     if busy := results.get("busy-node"):
