@@ -34,6 +34,7 @@ from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.places import cache_directory
 from tests.integration.support.applying import wait_for_policies
 from tests.integration.support.harness import Objects, wait_for
+from tests.long.running import run_script
 
 VERSION = "0.28.0"
 NAMESPACE = "default"
@@ -185,4 +186,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run_script(main)

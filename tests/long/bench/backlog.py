@@ -29,6 +29,7 @@ from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import display_for_stderr
 from sandberth.reporter.snapshot import report_body, take_snapshot
 from tests.integration.support.harness import operator_program
+from tests.long.running import run_script
 from tests.support.exposition import value_of
 
 FLAGS_PATH = configmap_path(NAMESPACE, FLAGS_CONFIGMAP)
@@ -179,4 +180,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    run_script(main)

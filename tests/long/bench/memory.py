@@ -28,6 +28,7 @@ from sandberth.lab.sim.scenarios import SCENARIOS
 from sandberth.lab.sim.traces import generate_traces, read_traces
 from tests.kind.driver import IMAGE, ClusterDriver, a_sandbox, new_namespace
 from tests.long.bench.gate import Verdict
+from tests.long.running import run_script
 
 NODE_MIB = 8192
 EVICTION_MIB = 100
@@ -210,4 +211,4 @@ def main():
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run_script(main)

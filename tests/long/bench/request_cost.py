@@ -29,6 +29,7 @@ from sandberth.lab.burst.tasks import for_each
 from sandberth.lab.cluster.display import display_for_stderr
 from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster
+from tests.long.running import run_script
 
 NAMESPACE = "request-cost"
 SERVER = "kube-apiserver"
@@ -234,4 +235,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_script(main)

@@ -8,7 +8,6 @@ With `--unbound`, the nodes are too small, so Sandboxes and the pool wait with u
 
 import argparse
 import asyncio
-import sys
 import time
 from random import Random
 
@@ -16,6 +15,7 @@ from tests.long.chaos.audit import binding_figures, repeated_attempts, report, s
 from tests.long.chaos.environment import Environment, Settings, chaos_environment
 from tests.long.chaos.faults import FaultInjector
 from tests.long.chaos.figures import spread, table
+from tests.long.running import run_script
 
 POPULATION = 150
 # With unbound Pods the population falls this low from time to time, because the pool gets only what Sandboxes leave.
@@ -110,4 +110,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run_script(main)

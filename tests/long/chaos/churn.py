@@ -7,7 +7,6 @@ queue, must not grow. The exit code is 1 if they do, or if an invariant is viola
 import argparse
 import asyncio
 import os
-import sys
 import time
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -18,6 +17,7 @@ from tests.long.chaos.audit import report, settled
 from tests.long.chaos.environment import Environment, Settings, chaos_environment
 from tests.long.chaos.figures import percentile, table
 from tests.long.chaos.programs import Supervised
+from tests.long.running import run_script
 
 PER_SECOND = 20.0
 LIFE_SECONDS = 15.0
@@ -178,4 +178,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run_script(main)

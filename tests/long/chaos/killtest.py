@@ -14,7 +14,6 @@ is deleted, and the kills occur around the writes that mark and bind those Pods.
 import argparse
 import asyncio
 import signal
-import sys
 import time
 from contextlib import suppress
 from dataclasses import dataclass
@@ -28,6 +27,7 @@ from tests.long.chaos.figures import spread, table
 from tests.long.chaos.programs import Replica
 from tests.long.chaos.rules import Fault, Rule
 from tests.long.chaos.waiting import until
+from tests.long.running import run_script
 
 BURST = 40
 PER_SECOND = 50.0
@@ -255,4 +255,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run_script(main)

@@ -17,6 +17,7 @@ from sandberth.lab.burst.localcluster import ClusterPlan, start_cluster
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import display_for_stderr
 from sandberth.lab.cluster.running import programs_of_cluster
+from tests.long.running import run_script
 from tests.long.scale.scale import MIB, REST_SECONDS, print_result
 
 IMAGES = 5_000
@@ -63,4 +64,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    run_script(main)

@@ -7,7 +7,6 @@ on the machine. kwok simulates the kubelets, so only the control path is measure
 import argparse
 import asyncio
 import statistics
-import sys
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -28,6 +27,7 @@ from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import display_for_stderr
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.running import programs_of_cluster
+from tests.long.running import run_script
 
 NAMESPACE = "scale"
 CREATES_AT_ONCE = 50
@@ -188,4 +188,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run_script(main)
