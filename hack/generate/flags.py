@@ -26,9 +26,9 @@ def flags() -> str:
     values = installed()
     rows = []
     for key, schema in flag_schemas().items():
-        needs = PREREQUISITES[key].needs if key in PREREQUISITES else ""
+        needs = _dependence(key)
         rows.append((f"`{key}`", values[key], _range(schema), schema["description"], needs))
-    return table(("key", "default", "values", "meaning", "needs"), rows)
+    return table(("key", "default", "values", "meaning", "prerequisite"), rows)
 
 
 def flag_files() -> dict[Path, str]:
@@ -50,7 +50,7 @@ def _with_lines(path: Path, place: re.Pattern[str], lines: str) -> str:
 
 
 def _help(key: str, schema: Mapping[str, Any]) -> str:
-    needs = f"; needs {PREREQUISITES[key].needs}" if key in PREREQUISITES else ""
+    needs = f"; {_dependence(key)}" if key in PREREQUISITES else ""
     return f"{_range(schema)}: {schema['description']}{needs}"
 
 
@@ -80,3 +80,10 @@ def _range(schema: Mapping[str, Any]) -> str:
             raise ValueError(f"the flag {schema.get('title', '').lower()} needs ge and le in its Field")
         return f"{schema['minimum']} to {schema['maximum']}"
     return ", ".join(schema.get("enum") or [schema["const"]])
+
+
+def _dependence(key: str) -> str:
+    if key not in PREREQUISITES:
+        return ""
+    rule = PREREQUISITES[key]
+    return rule.remark or f"needs {rule.needs}"

@@ -28,7 +28,7 @@ metadata:
       best-of-k-too-many-starting  # true, false: limit concurrent Sandbox starts per node
       max-starting-instances-per-node  # 1 to 1000000: maximum concurrent starts per node; needs best-of-k-too-many-starting=true
       best-of-k-sampler  # uniform, deck: how the K nodes are sampled: uniform, or deck (shuffled, weighted by CPU); needs a number as best-of-k-sample-size
-      best-of-k-projected-usage  # true, false: estimate usage between reports, and score nodes by expected CPU usage; needs optimistic accounting or ID reconciliation, unless you set it to true yourself
+      best-of-k-projected-usage  # true, false: estimate usage between reports, and score nodes by expected CPU usage; turns off with accounting, unless it is explicitly set to true
       best-of-k-image-locality  # true, false: prefer nodes that have the image or are pulling it; needs optimistic accounting or ID reconciliation
       best-of-k-memory-score  # true, false: score memory as well as CPU; needs optimistic accounting or ID reconciliation
       best-of-k-target-load  # 0 to 100: fill the oldest nodes to this percentage, so that the others become empty; 0 is off

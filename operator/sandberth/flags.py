@@ -192,6 +192,7 @@ class Prerequisite:
     needs: str
     is_met: Callable[[Flags], bool]
     switches_off: bool = False  # Whether the flag is a switch that counts as false without it.
+    remark: str = ""  # The documentation says this instead, where `needs` has an exception.
 
 
 def _has_accounting(flags: Flags) -> bool:
@@ -211,9 +212,10 @@ PREREQUISITES = {
         "a number as best-of-k-sample-size", lambda flags: flags.best_of_k_sample_size != "all"
     ),
     "best-of-k-projected-usage": Prerequisite(
-        f"{_ACCOUNTING.needs}, unless you set it to true yourself",
+        _ACCOUNTING.needs,
         lambda flags: _has_accounting(flags) or flags.best_of_k_projected_usage,
         switches_off=True,
+        remark="turns off with accounting, unless it is explicitly set to true",
     ),
     "best-of-k-image-locality": _ACCOUNTING,
     "best-of-k-memory-score": _ACCOUNTING,
