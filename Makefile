@@ -7,7 +7,7 @@ DEMO_OPTIONS ?=
 NODES ?= 3
 KUBELETS ?=
 WORKERS ?= 2
-SEED ?= 1
+SEED ?= $(or $(SANDBERTH_SEED),1)
 POOL ?=
 OPTIONS ?=
 
@@ -35,7 +35,7 @@ kind: require-linux ## start a kind cluster with Sandberth and sample Sandboxes 
 kind-down: venv ## remove the kind cluster
 	$(BIN)/sandberth cluster down --provider kind --name kind
 
-test: require-linux ## run the fast tests, and the main path on a real API server
+test: require-linux ## run the fast tests, and the main path on a real API server (SEED=n draws other examples)
 	@$(MAKE) --no-print-directory --jobs=1 test-fast test-main-path
 
 # .venv has ShellCheck only for Linux on amd64.

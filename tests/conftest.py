@@ -1,11 +1,12 @@
-"""Prepares the test process, and defines hypothesis profiles: `ci` repeats its examples, `default` draws new ones."""
+"""Prepares the test process, so that a run is repeatable and wastes little CPU time."""
 
 import ast
 import gc
-import os
 import signal
 import socket
 import sys
+from functools import lru_cache
+from unittest import mock
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -15,11 +16,21 @@ from tests.support.environment import isolate_environment
 # A fixture would be too late, because Typer reads its variables when it is imported.
 isolate_environment()
 
-settings.register_profile("default", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# pyproject.toml sets the seed. A database would replay the failures of other seeds.
 settings.register_profile(
-    "ci", derandomize=True, deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
+    "seeded",
+    derandomize=False,
+    database=None,
+    deadline=None,
+    print_blob=True,
+    suppress_health_check=[HealthCheck.too_slow],
 )
-settings.load_profile("ci" if os.environ.get("CI") else "default")
+settings.load_profile("seeded")
+# Hypothesis also draws the constants of all modules that are imported so far, and has no setting against that. So a
+# test's examples would depend on which others its worker has run.
+mock.patch("hypothesis.internal.conjecture.providers.is_local_module_file", return_value=False).start()
+
+gc.set_threshold(50_000)
 
 # A shell starts background jobs with SIGINT ignored, and child processes inherit that. Restore the handler, or the
 # programs under test would not react to Ctrl-C.
@@ -28,6 +39,19 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 def pytest_addoption(parser):
     parser.addoption("--kubelets", default="kwok", help="kwok or builtin, for the integration tests' shared cluster")
+
+
+def pytest_collection_finish():
+    gc.freeze()  # The modules and tests stay to the end, so searching them for garbage would only take time.
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _commands_are_built_once():
+    """Typer would inspect all commands again for each call, which takes longer than most tests."""
+    import typer.main  # noqa: PLC0415 - It must see the isolated environment.
+
+    with mock.patch.object(typer.main, "get_group", lru_cache(typer.main.get_group)):
+        yield
 
 
 @pytest.fixture

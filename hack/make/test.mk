@@ -1,21 +1,22 @@
 ##@ More tests
 FILES_AT_ONCE ?= 4
 UNIT_TESTS = tests/unit tests/property
+SEEDED_PYTEST = SANDBERTH_SEED=$(SEED) PYTHONHASHSEED=$(SEED) $(BIN)/pytest -q --hypothesis-seed=$(SEED)
 # Each worker has its own control plane. They often wait, and two cores suffice if Go collects garbage less often and
 # keeps no second thread looking for work.
 PARALLEL_PYTEST = GOGC=300 GOMAXPROCS=1 $(BIN)/pytest -q -n $(FILES_AT_ONCE) --dist loadfile --no-loadscope-reorder
 
 .PHONY: test-all test-unit test-fast test-python test-main-path test-rest test-slow test-other-paths test-page \
 	test-programs test-integration test-newest test-autoscaler coverage test-kind test-kind-together test-kind-alone \
-	count-evaluations test-gvisor test-kind-up test-kind-down check-frameworks test-benchmarks
+	count-evaluations test-gvisor test-kind-up test-kind-down check-frameworks test-benchmarks test-releases
 
 test-all: test-programs test-unit test-benchmarks test-integration ## all tests that need neither Docker nor minutes each
 
 test-unit: $(VENV)/.tools ## all unit and property tests
-	$(BIN)/pytest -q -n auto $(UNIT_TESTS)
+	$(SEEDED_PYTEST) -n auto $(UNIT_TESTS)
 
 test-fast: $(VENV)/.tools ## the unit and property tests of make test
-	$(BIN)/pytest -q -n auto --maxprocesses 8 --dist worksteal -m "not slow" $(UNIT_TESTS)
+	$(SEEDED_PYTEST) -n auto --maxprocesses 8 --dist worksteal -m "not slow" $(UNIT_TESTS)
 
 PYTHON_VERSION ?= 3.15
 test-python: $(VENV)/.runtime ## make test-fast on another Python, from conda-forge (PYTHON_VERSION=3.15; x86-64 only)
@@ -31,7 +32,7 @@ test-rest: ## the tests that make test-all adds to make test
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-slow test-benchmarks test-other-paths
 
 test-slow: $(VENV)/.tools control-plane
-	$(BIN)/pytest -q -n $(FILES_AT_ONCE) --dist worksteal -m slow $$(grep -rl --include='test_*.py' mark.slow $(UNIT_TESTS) | sort)
+	$(SEEDED_PYTEST) -n $(FILES_AT_ONCE) --dist worksteal -m slow $$(grep -rl --include='test_*.py' mark.slow $(UNIT_TESTS) | sort)
 
 test-benchmarks: venv ## run each benchmark of make bench-decisions once, without timing it
 	$(BIN)/pytest -q --benchmark-disable tests/long/bench
@@ -49,6 +50,9 @@ test-programs: ## build and install the programs that integration tests need
 
 test-integration: test-programs ## all tests against a real API server (FILES_AT_ONCE=4)
 	$(PARALLEL_PYTEST) -m "not soak" tests/integration
+
+test-releases: programs ## the live upgrades and rollbacks that CI leaves out: those of all but the oldest and newest format
+	$(PARALLEL_PYTEST) --dist load -n 2 -m soak tests/integration/installation/test_released_objects.py
 
 test-newest: test-programs ## tests that depend on the API server, on the newest supported version (Go builds it once: 9 minutes)
 	SANDBERTH_BUILD=kube-apiserver $(BIN)/python -m sandberth.lab.cluster.programs kube-apiserver

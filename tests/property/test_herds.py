@@ -32,9 +32,11 @@ from tests.support.builders import (
     some_requirements,
 )
 from tests.support.placing import place
+from tests.support.seeds import FIRST_SEED
 
 SEED_COUNT = int(os.environ.get("SANDBERTH_HERDS", "30"))
-SEEDS = [pytest.param(seed, marks=[] if seed % 5 == 0 else [pytest.mark.slow]) for seed in range(SEED_COUNT)]
+FAST = (15, 25)
+SEEDS = [pytest.param(FIRST_SEED - 1 + n, marks=[] if n in FAST else [pytest.mark.slow]) for n in range(SEED_COUNT)]
 IMAGE = "registry.example/app:1"
 IMAGE_BYTES = 12 * 10**8
 

@@ -11,9 +11,10 @@ exact values after every step, and so finds faults that the next report would hi
 from collections import defaultdict
 from dataclasses import dataclass, field
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
+from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule, run_state_machine_as_test
 
 from sandberth.core.accounting.ledger import Ledger, PodAllocation
 from sandberth.core.accounting.modes import AccountingMode
@@ -418,5 +419,6 @@ def requests_of(size: Resources) -> Requests:
     return Requests(size.cpu_millicores, size.memory_bytes)
 
 
-TestLedger = LedgerMachine.TestCase
-TestLedger.settings = settings(max_examples=250, stateful_step_count=30)
+@pytest.mark.parametrize("examples", [50, pytest.param(250, marks=pytest.mark.slow)])
+def test_ledger_keeps_its_invariants_in_any_order_of_events(examples):
+    run_state_machine_as_test(LedgerMachine, settings=settings(max_examples=examples, stateful_step_count=30))

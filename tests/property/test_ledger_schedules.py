@@ -3,7 +3,6 @@
 `make prove` runs far more of them. `python -m tests.long.prove.prove --seed N` repeats a schedule that failed.
 """
 
-import os
 from collections.abc import Callable
 from dataclasses import fields
 from random import Random
@@ -12,7 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
 from sandberth.core.nodes.report import Report
 from tests.long.prove import cases
@@ -21,9 +20,10 @@ from tests.long.prove.mutants import MUTANTS, Mutant
 from tests.long.prove.prove import MOVES, first_fault
 from tests.long.prove.rules import WEIGHTS, Schedule
 from tests.long.prove.simulated_operator import SimulatedOperator, facts_as_answers
+from tests.support.seeds import FIRST_SEED
 
 BATCH = 250
-FIRST = 1_000_000 if os.environ.get("CI") else Random().randrange(10**9)
+FIRST = 1_000_000 * FIRST_SEED
 CLOCKS = {"seen_at_s", "usage_counts_until_s", "counts_until_s"}
 
 
@@ -136,5 +136,7 @@ def a_rule(name: str) -> Any:
 for _name in WEIGHTS:
     setattr(ScheduleMachine, f"do_{_name}", a_rule(_name))
 
-TestSchedules = ScheduleMachine.TestCase
-TestSchedules.settings = settings(max_examples=100, stateful_step_count=60)
+
+@pytest.mark.parametrize("examples", [20, pytest.param(100, marks=pytest.mark.slow)])
+def test_invariants_hold_in_any_schedule(examples):
+    run_state_machine_as_test(ScheduleMachine, settings=settings(max_examples=examples, stateful_step_count=60))

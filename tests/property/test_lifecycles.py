@@ -26,6 +26,7 @@ from sandberth.kube.api.errors import ApiError
 from tests.property import kubelet
 from tests.support.builders import a_fleet, a_node
 from tests.support.claims import SPEC, PoolHarness
+from tests.support.seeds import FIRST_SEED
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
 SEQUENCES = int(os.environ.get("SANDBERTH_SEQUENCES", "400"))
@@ -407,7 +408,7 @@ class Lifecycle(RuleBasedStateMachine):
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("part", range(PARTS))
 def test_promises_hold_in_any_order_of_events(part):
-    machine = seed(PARTS * int(os.environ.get("SANDBERTH_SEED", "1")) + part)(Lifecycle)
+    machine = seed(PARTS * FIRST_SEED + part)(Lifecycle)
 
     run_state_machine_as_test(
         machine, settings=settings(max_examples=SEQUENCES // PARTS, stateful_step_count=12, report_multiple_bugs=False)

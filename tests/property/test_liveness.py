@@ -18,10 +18,10 @@ from sandberth.control.settings import Settings
 from sandberth.core.placement import keeping
 from sandberth.core.resources import Resources
 from tests.support.builders import GIB
+from tests.support.seeds import FIRST_SEED
 from tests.support.virtualcluster import PRIORITIES, a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
-FIRST_SEED = int(os.environ.get("SANDBERTH_SEED", "1"))
 SEED_COUNT = int(os.environ.get("SANDBERTH_SEEDS", "30"))
 TURNS_CHANGE_DURING_A_TAKEOVER = 641
 SEEDS = sorted({*range(FIRST_SEED, FIRST_SEED + SEED_COUNT), TURNS_CHANGE_DURING_A_TAKEOVER})

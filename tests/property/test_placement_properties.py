@@ -5,9 +5,10 @@ from itertools import islice
 from math import hypot
 from random import Random
 
+import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
 from sandberth.core.accounting.ledger import Ledger, PodAllocation
 from sandberth.core.accounting.modes import AccountingMode
@@ -269,5 +270,6 @@ class FleetMachine(RuleBasedStateMachine):
         assert {account.node_uid for account in fleet.ledger.accounts()} == set(fleet.nodes)
 
 
-TestNodeSets = FleetMachine.TestCase
-TestNodeSets.settings = settings(max_examples=150, stateful_step_count=40)
+@pytest.mark.parametrize("examples", [30, pytest.param(150, marks=pytest.mark.slow)])
+def test_node_sets_stay_consistent_in_any_order_of_events(examples):
+    run_state_machine_as_test(FleetMachine, settings=settings(max_examples=examples, stateful_step_count=40))

@@ -15,9 +15,9 @@ import pytest
 
 from tests.property import twins
 from tests.support.playing import play
+from tests.support.seeds import FIRST_SEED
 from tests.support.virtualcluster import PRIORITIES
 
-FIRST_SEED = int(os.environ.get("SANDBERTH_SEED", "1"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("SANDBERTH_SEEDS", "20")))
 SLACK_SECONDS = 45  # Two reports and a retry.
 

@@ -24,16 +24,18 @@ from sandberth.core.resources import ZERO, Requests, Resources
 from sandberth.core.usage.profiles import CPU, MEMORY, RESOURCES
 from sandberth.flags import Flags
 from tests.support.builders import GIB, NOW_S, a_fleet, a_node, a_report, an_allocatable
+from tests.support.seeds import FIRST_SEED
 from tests.support.virtualcluster import INSTALLED_FLAGS
 
-FIRST_SEED = int(os.environ.get("SANDBERTH_SEED", "1"))
 SEED_COUNT = int(os.environ.get("SANDBERTH_SEEDS", "5"))
 PARAMETERS = Flags(**INSTALLED_FLAGS, best_of_k_cpu_ceiling=100).parameters
 NODES = {"small": an_allocatable(4000, 12 * GIB), "large": an_allocatable(8000, 32 * GIB)}
 SCORE_ROUNDING = 0.001  # Each share of a total is rounded to whole millicores.
 SOURCES = ("all figures", "some figures", "only a total")
 
-pytestmark = pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEED_COUNT))
+SEEDS = [pytest.param(FIRST_SEED + n, marks=[] if n < 3 else [pytest.mark.slow]) for n in range(SEED_COUNT)]
+
+pytestmark = pytest.mark.parametrize("seed", SEEDS)
 
 
 def a_kind(namespace, cpu_millicores, limit_bytes):

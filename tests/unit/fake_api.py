@@ -3,6 +3,7 @@
 import copy
 import json
 from math import inf
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 
@@ -144,7 +145,9 @@ class Harness:
         self.api = FakeApi()
         api: Any = self.api
         self.now_s = 1000.0
-        self.state = State(Settings(), api, metrics or Metrics(), fleet=fleet or a_fleet(), now_s=lambda: self.now_s)
+        self.state = State(
+            Settings(), api, metrics or Metrics(), fleet=fleet or a_fleet(), rng=Random(1), now_s=lambda: self.now_s
+        )
         self.handlers = EventHandlers(self.state)
         self.reconciler = SandboxController(self.state, self.handlers)
         self.state.stores.pods.subscribe(self.handlers.apply_pod)

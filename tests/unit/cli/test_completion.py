@@ -62,6 +62,7 @@ def test_bash_completes_commands_options_flags_and_their_values(
 
 
 @pytest.mark.parametrize("shell", ["zsh", "fish"])
+@pytest.mark.slow
 def test_zsh_and_fish_completion_scripts_set_an_environment_variable_to_ask_the_cli_for_suggestions(
     shell: str,
 ) -> None:

@@ -104,6 +104,7 @@ def test_usage_error_is_the_same_in_a_process_of_its_own(run_in_process, command
     assert (result.returncode, result.stdout, result.stderr) == (2, "", expected.stderr)
 
 
+@pytest.mark.slow
 def test_cli_error_message_neutralises_newlines_and_terminal_escape_sequences() -> None:
     result = run("list", "--kubeconfig", "/no\nwhere\x1b]0;title\x07")
 

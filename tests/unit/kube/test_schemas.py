@@ -3,6 +3,8 @@
 import copy
 import re
 from collections.abc import Iterator, Mapping
+from copy import deepcopy
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -32,8 +34,13 @@ OPEN = "x-kubernetes-preserve-unknown-fields"
 UNCHECKED = ("status.placement",)
 
 
+@cache
+def read_crd(crd_name):
+    return yaml.safe_load((CRDS / f"{crd_name}.yaml").read_text())
+
+
 def crd_schema(crd_name: str) -> dict[str, Any]:
-    crd = yaml.safe_load((CRDS / f"{crd_name}.yaml").read_text())
+    crd = deepcopy(read_crd(crd_name))
     schema: dict[str, Any] = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
     return schema
 
@@ -160,7 +167,7 @@ def test_schema_test_detects_a_crd_that_differs_from_its_pydantic_model(
 
 @pytest.mark.parametrize(("crd_name", "model"), KINDS)
 def test_crd_has_the_group_kind_and_plural_that_the_code_uses(crd_name: str, model: type[BaseModel]) -> None:
-    crd = yaml.safe_load((CRDS / f"{crd_name}.yaml").read_text())["spec"]
+    crd = deepcopy(read_crd(crd_name))["spec"]
 
     assert crd["group"] == names.GROUP
     assert [version["name"] for version in crd["versions"]] == [names.VERSION]

@@ -3,6 +3,7 @@
 import inspect
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ KUSTOMIZATIONS = [path for path in FILES if path.name == "kustomization.yaml"]
 EXAMPLES = sorted(ROOT.glob("manifests/examples/*.yaml"))
 
 
+@cache
 def documents(path: Path) -> list[dict[str, Any]]:
     return [document for document in yaml.safe_load_all(path.read_text()) if document]
 

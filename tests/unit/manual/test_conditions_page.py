@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from sandberth.core.nodes.report import Freshness
 from sandberth.kube.names import FinishedReason, FreshReason, Phase, PlacedReason, ReadyReason, SchedulableReason
 
 PAGE = (Path(__file__).parents[3] / "docs/reference/conditions.md").read_text()
@@ -43,4 +44,4 @@ def test_every_reason_on_the_conditions_page_exists_in_the_code() -> None:
     rows = re.findall(r"^\| (?:True|False) (\w+)", PAGE, re.MULTILINE)
 
     assert set(rows) <= known
-    assert camel_case(section("| condition |", "### Why")) <= known | {"NodeCapacity", "CpuSaturated"}
+    assert camel_case(section("| condition |", "### Why")) <= known | {"NodeCapacity", "CpuSaturated", *Freshness}

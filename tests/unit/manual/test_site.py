@@ -15,6 +15,8 @@ ROOT = Path(__file__).parents[3]
 FETCHING = {"script": "src", "link": "href", "img": "src", "iframe": "src", "source": "src", "object": "data"}
 ELSEWHERE = re.compile(r"(https?:)?//", re.IGNORECASE)
 
+pytestmark = pytest.mark.slow
+
 
 class Fetched(HTMLParser):
     def __init__(self) -> None:

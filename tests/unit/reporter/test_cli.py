@@ -46,6 +46,7 @@ def test_reporter_rejects_malformed_or_out_of_range_durations(text: str) -> None
         duration_seconds(text)
 
 
+@pytest.mark.slow
 def test_reporter_help_lists_the_options_and_imports_no_api_client() -> None:
     result = run("reporter", "--help")
 
@@ -75,6 +76,7 @@ def test_reporter_help_lists_the_options_and_imports_no_api_client() -> None:
         ),
     ],
 )
+@pytest.mark.slow
 def test_kubelet_reporter_rejects_missing_or_conflicting_options(arguments: list[str], text: str) -> None:
     result = run("reporter", "--source", "kubelet", *arguments)
 
@@ -82,6 +84,7 @@ def test_kubelet_reporter_rejects_missing_or_conflicting_options(arguments: list
     assert text in result.stderr
 
 
+@pytest.mark.slow
 def test_kubelet_reporter_prints_one_error_line_for_a_missing_kubeconfig() -> None:
     result = run("reporter", "--source", "kubelet", "--node-name", "n", "--kubeconfig", "/nowhere/config")
 
@@ -89,5 +92,6 @@ def test_kubelet_reporter_prints_one_error_line_for_a_missing_kubeconfig() -> No
     assert result.stderr == "sandberth: /nowhere/config: cannot be read: No such file or directory\n"
 
 
+@pytest.mark.slow
 def test_reporter_exits_with_code_2_for_an_invalid_interval() -> None:
     assert run("reporter", "--interval", "soon").returncode == 2

@@ -101,6 +101,7 @@ def test_reporter_process_writes_reports_and_exits_cleanly_on_sigterm(start: Sta
     assert "Traceback" not in log.read_text()
 
 
+@pytest.mark.slow
 def test_sigusr1_triggers_an_immediate_report(start: Start, api: HttpFake) -> None:
     process = start("--interval", "1h")
     api.until_asked(STATUS)
@@ -136,6 +137,7 @@ def test_reporter_refuses_impersonation_because_the_kubelet_would_see_the_real_u
     assert "a kubelet would ignore that" in done.stderr
 
 
+@pytest.mark.slow
 def test_reporter_does_not_put_its_token_on_the_command_line_when_it_re_executes_itself(
     start: Start, api: HttpFake
 ) -> None:

@@ -44,6 +44,7 @@ def test_node_reporter_does_not_import_heavy_libraries() -> None:
         *([name, "--help"] for name in ("list", "wait", "doctor")),
     ],
 )
+@pytest.mark.slow
 def test_help_commands_do_not_import_kopf_kubernetes_or_aiohttp(arguments: list[str]) -> None:
     code = f"""
 import atexit, sys
@@ -60,6 +61,7 @@ main()
     assert done.stderr.strip() == "[]"
 
 
+@pytest.mark.slow
 def test_python_client_does_not_import_kopf_or_kubernetes() -> None:
     done = run_python(f"from sandberth import AsyncClient, Client, SandboxNotPlaced; {LIST_HEAVY}")
 

@@ -81,10 +81,12 @@ def python(options, *arguments, stdin=subprocess.DEVNULL):
     return done
 
 
+@pytest.mark.slow
 def test_client_and_cli_commands_can_be_imported_without_linux_only_python_modules(options):
     python(options, "-c", IMPORT_ALL + "import sys; assert sys.modules['termios'] is None")
 
 
+@pytest.mark.slow
 def test_help_and_simulate_commands_run_without_linux_only_python_modules(options):
     commands = ["--help", "version --client", "simulate --duration 1 --nodes 2"]
 
@@ -119,12 +121,14 @@ async def test_cli_commands_reach_the_api_server_without_linux_only_python_modul
     assert "doctor: exit code" in done.stdout
 
 
+@pytest.mark.slow
 def test_linux_only_commands_explain_why_they_fail_on_other_platforms(options):
     done = python(options, "-c", RUN_COMMANDS, json.dumps(["cluster up", "bench", "demo"]))
 
     assert done.stderr.count("Linux only") == 3, done.stderr
 
 
+@pytest.mark.slow
 async def test_ctrl_c_ends_a_client_command_with_exit_code_130(options, tmp_path):
     async with scripted_server() as server:
         (tmp_path / "config").write_text(json.dumps(a_kubeconfig(server.url)))
@@ -137,6 +141,7 @@ async def test_ctrl_c_ends_a_client_command_with_exit_code_130(options, tmp_path
         assert await process.wait() == 130
 
 
+@pytest.mark.slow
 def test_tty_option_is_ignored_with_a_note_if_raw_terminal_mode_is_unavailable(options):
     code = "from sandberth.cli.sandboxes.program import usable_tty; print(usable_tty(stdin=True, tty=True))"
     keyboard, terminal = pty.openpty()
@@ -147,6 +152,7 @@ def test_tty_option_is_ignored_with_a_note_if_raw_terminal_mode_is_unavailable(o
     assert (done.stdout, "Windows console" in done.stderr) == ("False\n", True)
 
 
+@pytest.mark.slow
 def test_file_download_skips_named_pipes_if_the_operating_system_does_not_support_them(options, tmp_path):
     (tmp_path / "source").mkdir()
     (tmp_path / "source/file").write_text("content")

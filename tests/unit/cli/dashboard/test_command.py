@@ -139,6 +139,7 @@ async def test_dashboard_closes_old_connections_and_keeps_its_local_port_when_th
     assert await reply_at(port) == "sandberth-system/b:8090 hello\n"
 
 
+@pytest.mark.slow
 async def test_dashboard_command_port_forwards_to_a_ready_operator_pod_if_there_is_no_leader_lease(cluster):
     cluster.pods = [an_operator_pod("b", ready=False), an_operator_pod("a", args=ON)]
     cluster.lease = None
@@ -146,6 +147,7 @@ async def test_dashboard_command_port_forwards_to_a_ready_operator_pod_if_there_
     assert await reply_at(await printed_port(await cluster.start())) == "sandberth-system/a:8090 hello\n"
 
 
+@pytest.mark.slow
 async def test_dashboard_command_with_the_scheduler_option_port_forwards_to_the_leading_scheduler_pod(cluster):
     cluster.program = "sandberth-scheduler"
     cluster.lead("a", args=["scores", "--dashboard-port=8091"])

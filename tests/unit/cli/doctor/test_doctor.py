@@ -182,7 +182,7 @@ assert not isinstance(RIGHTS, Unread)
             {"capacities": [a_capacity("a"), a_capacity("b", "Stale")]},
             "warning",
             "nodes",
-            "too old (Stale): b",
+            "stale report (Stale): b",
             "reporter",
         ),
         (

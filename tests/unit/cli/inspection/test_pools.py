@@ -251,6 +251,7 @@ def test_what_if_command_assumes_that_warm_pods_can_be_evicted_even_if_the_user_
     assert "you may not list SandboxPools" in run("top")
 
 
+@pytest.mark.slow
 def test_top_and_what_if_commands_round_quantities_in_text_output_but_not_in_json(cluster: Cluster) -> None:
     cluster.content[node_path()][0]["status"]["allocatable"] |= {"cpu": "7910m", "memory": "24681188Ki"}
     too_large = "what-if --cpu 1 --memory 30G"

@@ -142,6 +142,7 @@ def test_invalid_simulate_option_prints_one_line_and_exits_with_code_2(
     assert named in done.stderr
 
 
+@pytest.mark.slow
 def test_simulate_plot_option_writes_the_file_and_keeps_stdout_valid_json(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
 
@@ -153,6 +154,7 @@ def test_simulate_plot_option_writes_the_file_and_keeps_stdout_valid_json(tmp_pa
     assert errors == f"picture: {tmp_path / 'picture.svg'}\n"
 
 
+@pytest.mark.slow
 def test_simulate_fails_before_running_if_the_plot_folder_is_missing(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "sandberth", "simulate", "--plot", str(tmp_path / "nowhere" / "picture.svg")]
 
@@ -177,6 +179,7 @@ def test_simulate_does_not_import_cluster_or_plotting_libraries(arguments: list[
     assert done.stdout == "[]\n"
 
 
+@pytest.mark.slow
 def test_simulate_with_a_warm_pool_prints_pool_hits_and_start_times() -> None:
     _, output, _ = run("--burst", "40", "--pool", "30", "--create-latency", "2", "--claim-latency", "0.1")
 
@@ -211,6 +214,7 @@ def test_simulate_runs_the_evaluation_scenario_with_and_without_image_locality_b
     assert list(json.loads(output)["results"]) == results
 
 
+@pytest.mark.slow
 def test_simulate_prints_and_plots_image_pull_statistics_if_images_are_simulated(tmp_path):
     pytest.importorskip("matplotlib")
     arguments = "--nodes 1 --burst 4 --group-size 4 --images 1 --pull-seconds 7 --accounting optimistic"
@@ -294,6 +298,7 @@ def test_simulate_cpu_scenario_replays_the_cores_of_a_traces_file_up_to_the_size
     assert "pods-quarter 100.0% 0.0 38 first-burst pods-ideal 0.0% 14.0 40" in " ".join(output.split())
 
 
+@pytest.mark.slow
 def test_simulate_cpu_scenario_applies_the_ceiling_option_and_repeats_itself_for_a_seed():
     arguments = "--scenario cpu --nodes 1 --workload first-burst --output json --cpu-ceiling"
 

@@ -128,6 +128,7 @@ async def test_failed_sandbox_file_operation_raises_the_exception_class_that_mat
     assert str(raised.value) == "box:none: No such file or directory"
 
 
+@pytest.mark.slow
 async def test_sandbox_file_operation_that_fails_raises_an_error_that_states_the_cause(sandbox):
     with pytest.raises(TypeError, match="content must be text or bytes, not dict"):
         await sandbox.files.write("new", {})
@@ -137,6 +138,7 @@ async def test_sandbox_file_operation_that_fails_raises_an_error_that_states_the
         await sandbox.files.write("/dev/null", bytes(200_000_000), timeout=0.01)
 
 
+@pytest.mark.slow
 async def test_exec_kills_the_command_and_raises_if_the_stream_ends_before_the_exit_code_arrives(node, sandbox):
     async with sandbox.process(GREETING) as process:
         await anext(process)

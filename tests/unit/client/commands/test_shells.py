@@ -119,6 +119,7 @@ async def test_next_command_runs_once_after_a_signal_to_the_idle_shell(sandbox, 
     assert (tmp_path / "log").read_text() == "ran\n"
 
 
+@pytest.mark.slow
 async def test_command_whose_relay_is_killed_raises_instead_of_waiting_for_its_end(sandbox):
     kill_relays = "for p in $(cat /proc/$PPID/task/$PPID/children); do [ $p = $$ ] || kill -9 $p; done"
 

@@ -151,6 +151,7 @@ async def test_exec_rejects_a_command_name_that_the_env_program_would_mistake_fo
     assert (await sandbox.exec(["a=b"])).exit_code == 127
 
 
+@pytest.mark.slow
 async def test_exec_raises_instead_of_returning_an_exit_code_if_the_shell_around_the_command_is_killed(sandbox):
     with pytest.raises(ExecInterrupted, match="shell around it ended with exit code 137"):
         await sandbox.exec(["sh", "-c", "kill -9 $PPID"])

@@ -283,4 +283,4 @@ async def test_dashboard_server_stops_while_a_viewer_is_connected(
 def test_page_does_not_blame_capacity_for_all_sandboxes_without_an_eligible_node() -> None:
     (label,) = re.findall(r'>([^<]+)</dt><dd><span class="figure" id="waiting">', page_text())
 
-    assert label == "Waiting for a node"
+    assert label == "Waiting"

@@ -105,6 +105,7 @@ async def test_claim_succeeds_just_below_the_ceiling_if_the_warm_pod_already_use
         assert {pod.uid for pod in cluster.pods_on(NODE)} == pod_uids
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_figures", [True, False], ids=["figures", "only a total"])
 @in_virtual_time
 async def test_pool_of_running_servers_stops_at_the_ceiling(has_figures):

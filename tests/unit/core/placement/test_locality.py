@@ -219,7 +219,7 @@ def test_node_short_of_measured_free_memory_is_chosen_last_unless_accounting_use
     fleet = with_memory_in_use(used_gib)
     parameters = replace(ALL, mode=mode)
 
-    among = choose_among(fleet, {"n0", "n1"}, needing(), usable=bool, parameters=parameters, rng=Random(), now_s=NOW_S)
+    among = choose_among(fleet, {"n0", "n1"}, needing(), usable=bool, parameters=parameters, rng=Random(1), now_s=NOW_S)
 
     assert chosen(fleet, needing(), parameters) == among.chosen.node.facts.name == winner
 
@@ -233,7 +233,7 @@ def test_memory_of_sandboxes_placed_since_the_last_report_is_subtracted_from_the
 def test_node_with_too_little_measured_free_memory_is_chosen_if_no_other_node_is_eligible():
     excluded = frozenset({"uid-of-n0"})
 
-    choice = choose(with_memory_in_use(64), needing(), excluded=excluded, parameters=ALL, rng=Random(), now_s=NOW_S)
+    choice = choose(with_memory_in_use(64), needing(), excluded=excluded, parameters=ALL, rng=Random(1), now_s=NOW_S)
 
     assert choice.chosen.node.facts.name == "n1"
     assert "memory use" in choice.last_resorts[0]

@@ -169,6 +169,7 @@ def test_ineligible_nodes_do_not_count_towards_the_number_of_nodes_that_placemen
         assert {candidate.node.facts.name for candidate in decision.candidates} == {"n0", "n1", "n2"}
 
 
+@pytest.mark.slow
 def test_tie_between_nodes_is_broken_uniformly_at_random() -> None:
     """The limit 18.5 is the 0.1 % bound of a chi-square test with 4 degrees of freedom."""
     fleet = a_fleet(*nodes(5))

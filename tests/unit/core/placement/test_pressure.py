@@ -226,7 +226,7 @@ def test_busy_node_loses_to_one_with_a_higher_score(used_cpu, mode, winner):
     report(fleet, "a", used_cpu=used_cpu)
     report(fleet, "b")
 
-    among = choose_among(fleet, {"a", "b"}, ONE_SIZE, usable=bool, parameters=parameters, rng=Random(), now_s=NOW_S)
+    among = choose_among(fleet, {"a", "b"}, ONE_SIZE, usable=bool, parameters=parameters, rng=Random(1), now_s=NOW_S)
 
     assert [among.chosen.node.facts.name] == fill(fleet, ONE_SIZE, parameters, max_sandboxes=1) == [winner]
 

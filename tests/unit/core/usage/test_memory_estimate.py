@@ -313,6 +313,7 @@ def cluster_of(pods, *, has_figures=True):
     return cluster
 
 
+@pytest.mark.slow
 @given(TENANTS, pods(["three"], ["sandbox", "warm"]))
 def test_adding_the_sandboxes_of_another_namespace_never_lowers_an_estimate(present, added):
     before = cluster_of(present)
@@ -321,6 +322,7 @@ def test_adding_the_sandboxes_of_another_namespace_never_lowers_an_estimate(pres
     assert all(after.estimate(node) >= before.estimate(node) for node in NODES)
 
 
+@pytest.mark.slow
 @given(TENANTS, pods(["three"], ["sandbox", "warm"]))
 def test_without_figures_another_namespace_on_nodes_of_its_own_changes_no_estimate(present, added):
     present = [(settles, fields) for settles, fields in present if fields["node"] != "c"]

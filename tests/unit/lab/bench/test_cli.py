@@ -228,6 +228,7 @@ def test_bench_draws_identical_plots_from_the_same_results(tmp_path: Path) -> No
     assert first == second
 
 
+@pytest.mark.slow
 def test_bench_help_imports_no_slow_library() -> None:
     slow = ("kopf", "kubernetes", "aiohttp", "matplotlib", "cryptography", "yaml", "uvloop")
     script = (

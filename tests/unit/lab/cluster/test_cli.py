@@ -20,7 +20,7 @@ def test_help_of_each_cluster_subcommand_shows_an_example(cli: CliRunner, comman
     answer = cli.invoke(app, [command, "--help"])
 
     assert answer.exit_code == 0
-    assert f"sandberth cluster {command}" in " ".join(answer.output.split("Example:")[1].split())
+    assert f"sandberth cluster {command}" in " ".join(answer.output.split("Examples:")[1].split())
 
 
 @pytest.mark.parametrize(

@@ -148,6 +148,7 @@ def test_reading_the_metrics_of_a_local_cluster_fails_if_its_operator_does_not_r
         services.metrics(cluster)
 
 
+@pytest.mark.slow
 def test_reporter_process_of_a_local_cluster_does_not_import_sandberth_from_the_working_directory(
     cluster, tmp_path, monkeypatch
 ):

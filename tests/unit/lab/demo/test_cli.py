@@ -37,6 +37,7 @@ def run(*arguments: str) -> tuple[int, str, str]:
     return answer.exit_code, answer.stdout, answer.stderr
 
 
+@pytest.mark.slow
 def test_successful_demo_prints_results_and_saves_json_and_plots(
     recorded_runs: list[DemoParameters], tmp_path: Path
 ) -> None:
@@ -51,6 +52,7 @@ def test_successful_demo_prints_results_and_saves_json_and_plots(
     assert sorted(path.name for path in (tmp_path / "new").iterdir()) == ["demo.json", "demo.png", "demo.svg"]
 
 
+@pytest.mark.slow
 def test_demo_exits_with_1_if_no_node_is_overloaded_in_the_baseline_run_that_has_load_accounting_off(
     recorded_runs: list[DemoParameters], tmp_path: Path
 ) -> None:
@@ -102,6 +104,7 @@ def test_demo_plot_is_identical_for_identical_results(tmp_path: Path) -> None:
     assert first == second
 
 
+@pytest.mark.slow
 def test_demo_help_imports_no_slow_library() -> None:
     slow = ("kopf", "kubernetes", "aiohttp", "matplotlib", "cryptography", "yaml")
     script = (

@@ -44,6 +44,7 @@ def test_daily_rate_is_five_times_as_high_at_noon_as_at_midnight_and_lifetimes_a
     assert max(each.lifetime_us for each in made) == 600 * MICROSECONDS
 
 
+@pytest.mark.slow
 def test_nodes_of_a_burst_run_empty_under_a_light_load_only_with_a_target_load():
     settings = replace(BURST, burst=320, rate=0.2, lifetime=Distribution("exp", 300), duration=3000, target_load=75)
     settings = replace(settings, usage_ratio=DAY.usage_ratio)

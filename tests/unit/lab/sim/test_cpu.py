@@ -44,6 +44,7 @@ def test_ceiling_delays_a_first_burst_of_idle_agents_only_until_their_usage_is_k
     assert found["last_finish_seconds"]["sandboxes+ceiling"] <= len(IDLE_AGENT) + 120
 
 
+@pytest.mark.slow
 def test_hidden_load_slows_pods_with_ideal_requests_more_than_sandboxes():
     slowed = replay(CpuWorkload.HIDDEN_LOAD, nodes=4, duration=900)["slowed_percent"]
 

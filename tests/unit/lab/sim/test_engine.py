@@ -81,6 +81,7 @@ def test_accounting_by_sandbox_id_never_underestimates_load_even_if_nodes_fail_o
     assert run(settings).tally.undercount == 0
 
 
+@pytest.mark.slow
 def test_simulated_operator_overestimates_node_load_more_if_it_does_not_watch_for_sandbox_exits() -> None:
     seen = run(CHURN)
     unseen = run(replace(CHURN, exit_watch_delay=None))
@@ -94,6 +95,7 @@ def test_accounting_by_sandbox_id_balances_load_better_than_relying_on_node_repo
     assert run(settings, AccountingMode.METRICS).evenness.cv_allocated > 2 * run(settings).evenness.cv_allocated
 
 
+@pytest.mark.slow
 def test_simulated_operator_replicas_place_less_evenly_and_miscount_more_if_they_share_no_state() -> None:
     blind = run(replace(CHURN, replicas=4, create_latency=fixed(0.01)))
     sharing = run(replace(CHURN, replicas=4, create_latency=fixed(0.01), share_delay=fixed(0.01)))
@@ -112,6 +114,7 @@ def test_full_simulated_cluster_queues_sandboxes_until_capacity_is_free() -> Non
     assert churning.tally.ended > 80
 
 
+@pytest.mark.slow
 def test_simulation_refuses_sandboxes_beyond_the_limit_of_concurrent_starts() -> None:
     capped = replace(SimulationSettings(), create_latency=fixed(1), too_many_starting=True, max_starting=1)
 
@@ -158,6 +161,7 @@ def test_repeated_simulation_records_the_load_over_time_only_in_its_first_run() 
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.slow
 def test_every_simulation_scenario_runs_and_balances_its_load(name: str) -> None:
     settings = SCENARIOS[name]
 

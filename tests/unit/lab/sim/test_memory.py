@@ -46,6 +46,7 @@ def test_sandboxes_that_use_all_of_their_one_size_fill_a_node_completely_and_kee
 
 
 @pytest.mark.parametrize("trace", [[257], [100, 257, 100]])
+@pytest.mark.slow
 def test_sandbox_is_killed_when_its_scaled_use_exceeds_its_limit(trace):
     assert replay(trace, "256Mi-512Mi", scale=2)["killed_percent"] == 100
     assert replay(trace, "256Mi-514Mi", scale=2)["killed_percent"] == 0

@@ -37,6 +37,7 @@ def test_simulated_warm_pods_are_evicted_to_make_room_for_a_sandbox_that_cannot_
     assert outcome.tally.preempted == 3 * outcome.tally.misses > 0
 
 
+@pytest.mark.slow
 def test_simulated_pool_of_size_zero_does_not_change_placement() -> None:
     assert (
         run(replace(CHURN, pool=0), AccountingMode.OPTIMISTIC).history == run(CHURN, AccountingMode.OPTIMISTIC).history
@@ -51,6 +52,7 @@ def test_simulated_pool_of_size_zero_does_not_change_placement() -> None:
         replace(CHURN, node_failures=4, failure_detection=2, node_repair=0, claim_latency=fixed(3)),
     ],
 )
+@pytest.mark.slow
 def test_simulation_with_a_pool_loses_no_sandbox_and_never_underestimates_node_load(
     settings: SimulationSettings,
 ) -> None:

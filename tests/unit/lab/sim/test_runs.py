@@ -47,6 +47,7 @@ def test_simulation_json_formats_parameters_like_the_command_line() -> None:
     assert json.loads(json.dumps(parameters)) == parameters
 
 
+@pytest.mark.slow
 def test_simulation_result_does_not_depend_on_the_number_of_workers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runs, "WORTH_A_PROCESS", 0)
 
