@@ -8,14 +8,14 @@ jobs:
   files:
     name: build the files
     runs-on: ubuntu-24.04
-    timeout-minutes: 20
+    timeout-minutes: 45
     permissions: {contents: read}
     outputs:
       version: ${{ steps.names.outputs.version }}
       image: ${{ steps.names.outputs.image }}
     steps:
       - uses: actions/checkout@v7
-        with: {persist-credentials: false}
+        with: {persist-credentials: false, fetch-depth: 0}  # tests run the released operators, from the history
       - uses: actions/setup-python@v7
         with: {python-version: "3.11"}
       - name: Check the tag and name the image

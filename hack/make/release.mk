@@ -2,7 +2,7 @@
 IMAGE ?=
 OUTPUT ?= dist
 
-.PHONY: chart install-yaml release image reference constraints
+.PHONY: chart install-yaml release release-files image reference constraints
 
 chart: reference ## the Helm chart: lint, and the package build/sandberth-VERSION.tgz
 	helm=$$($(BIN)/python -m sandberth.lab.cluster.programs helm) && $$helm lint --strict charts/sandberth && \
@@ -11,7 +11,10 @@ chart: reference ## the Helm chart: lint, and the package build/sandberth-VERSIO
 install-yaml: venv ## everything in one file, for kubectl apply -f: build/install.yaml (IMAGE=sandberth:dev)
 	$(BIN)/python -m hack.release --only-install-yaml --output build --image "$(or $(IMAGE),sandberth:dev)"
 
-release: venv ## wheel, source archive, chart package, install.yaml and checksums (OUTPUT=dist, IMAGE=sandberth:VERSION)
+release: ## make release-files, after make test-releases
+	@$(MAKE) --no-print-directory --jobs=1 test-releases release-files
+
+release-files: venv ## wheel, source archive, chart package, install.yaml and checksums (OUTPUT=dist, IMAGE=sandberth:VERSION)
 	$(BIN)/python -m hack.release --output "$(OUTPUT)" $(if $(IMAGE),--image "$(IMAGE)")
 
 image: venv ## build the image sandberth:dev

@@ -223,6 +223,7 @@ def saturate_busy_node(objects):
         "podCpu": {"uid-of-an-ended-pod": 1},
         "podMemory": {"uid-of-an-ended-pod": 2**20},
         "systemCpu": 50,
+        "capacity": {"cpu": "200"},  # The operator corrects this in its view.
     }
     objects.patch("NodeCapacity", BUSY_NODE, {"status": {"report": changes}}, status=True)
     wait_for(lambda: condition(_status(objects, BUSY_NODE), "CpuSaturated"), 40, f"{BUSY_NODE} is saturated")

@@ -26,6 +26,8 @@ pytestmark = pytest.mark.integration
 
 ROOT = Path(__file__).parents[3]
 RELEASES = {file.stem.removeprefix("objects-"): file for file in sorted(ROOT.glob("tests/released/objects-*.jsonl"))}
+OLDEST_AND_NEWEST = ("02feb29", "4e52bd6b")
+BETWEEN = [release for release in RELEASES if release not in OLDEST_AND_NEWEST]
 
 
 class UpgradeCluster:
@@ -208,13 +210,20 @@ def pools_and_suspension_still_work(sandboxes):
     sandboxes.is_gone("kept-alive")
 
 
+def has_unbound_pods(file):
+    return any("nodeName" not in pod["spec"] for pod in released.stored(file, "Pod"))
+
+
+def options_for(file):
+    return released.ASKS_FOR_NODES if has_unbound_pods(file) else ()
+
+
 def assert_upgrade_works(upgrade_cluster, release):
     """Check that this version manages the objects that a release has stored, without rewriting them."""
     file = RELEASES[release]
     sandboxes = released.restore(file, upgrade_cluster.cluster, upgrade_cluster.objects)
     (lease,) = released.stored(file, "Lease")
-    has_unbound_pods = any("nodeName" not in pod["spec"] for pod in released.stored(file, "Pod"))
-    program = upgrade_cluster.operator("upgraded", *(released.ASKS_FOR_NODES if has_unbound_pods else ()))
+    program = upgrade_cluster.operator("upgraded", *options_for(file))
     try:
         upgrade_cluster.assert_objects_unchanged(program, sandboxes)
         upgrade_cluster.crash(program)
@@ -242,7 +251,7 @@ def assert_upgrade_works(upgrade_cluster, release):
             assert_replacement_has_the_same_container(sandboxes, "limited")
         if released.stored(file, "RuntimeClass"):
             assert_runtime_class_is_kept(Sandboxes(upgrade_cluster.objects, "runtime"))
-        if has_unbound_pods:
+        if has_unbound_pods(file):
             assert_unbound_pods_run_once_their_node_arrives(upgrade_cluster)
         if upgrade_cluster.objects.get("Namespace", "evicted"):
             assert_fifth_eviction_fails_the_sandbox(Sandboxes(upgrade_cluster.objects, "evicted"))
@@ -273,7 +282,21 @@ def assert_rollback_works(upgrade_cluster, source):
         then.kill()
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", BETWEEN)
+def test_stored_objects_are_loaded_but_not_rewritten(upgrade_cluster, release):
+    file = RELEASES[release]
+    sandboxes = released.restore(file, upgrade_cluster.cluster, upgrade_cluster.objects)
+    program = upgrade_cluster.operator("upgraded", *options_for(file))
+    upgrade_cluster.crash(program)  # The stored Lease is still held.
+    try:
+        upgrade_cluster.assert_objects_unchanged(program, sandboxes)
+    finally:
+        program.kill()
+
+
+@pytest.mark.parametrize(
+    "release", [*OLDEST_AND_NEWEST, *(pytest.param(each, marks=pytest.mark.soak) for each in BETWEEN)]
+)
 def test_stored_objects_are_managed_but_not_rewritten_after_upgrade_and_rollback(upgrade_cluster, source_of, release):
     assert_upgrade_works(upgrade_cluster, release)
     upgrade_cluster.clear()

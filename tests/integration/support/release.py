@@ -14,9 +14,9 @@ WHEEL = f"sandberth-{__version__}-py3-none-any.whl"
 
 
 def make_release(folder: Path) -> Path:
-    """Run `make release` with the current virtual environment, without rebuilding it, and return the folder."""
+    """Run `make release-files` with the current virtual environment, without rebuilding it, and return the folder."""
     environment = (f"VENV={sys.prefix}", f"--old-file={sys.prefix}/.complete")
-    argv = ["make", "release", f"IMAGE={IMAGE}", f"OUTPUT={folder}", *environment]
+    argv = ["make", "release-files", f"IMAGE={IMAGE}", f"OUTPUT={folder}", *environment]
     done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return folder
