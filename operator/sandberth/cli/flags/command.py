@@ -226,7 +226,7 @@ def _row(flag: Mapping[str, Any]) -> tuple[Cell, ...]:
 
 
 def _reading(state: StoredFlags) -> "Reading":
-    from sandberth.kube.resources.effectiveflags import effective_flags  # noqa: PLC0415
+    from sandberth.kube.effectiveflags import effective_flags  # noqa: PLC0415
 
     return effective_flags(state.body, state.last_good, state.backup_lines)
 

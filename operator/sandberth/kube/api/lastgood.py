@@ -10,7 +10,7 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.installedflags import read_optional_configmap
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import path_of
-from sandberth.kube.resources.effectiveflags import published_values
+from sandberth.kube.effectiveflags import published_values
 
 
 async def read_last_good(client: Client, flags: Mapping[str, Any], problems: Sequence[Problem]) -> dict[str, str]:

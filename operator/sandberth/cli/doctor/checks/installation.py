@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from sandberth.flags import Reading
-from sandberth.kube.resources.effectiveflags import effective_flags, published_values
+from sandberth.kube.effectiveflags import effective_flags, published_values
 from sandberth.kube.resources.pods import PodFacts
 
 Object = Mapping[str, Any]

@@ -29,7 +29,7 @@ from sandberth.kube.api.installedflags import read_installed_flags
 from sandberth.kube.api.lastgood import read_last_good
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import capacity_path, configmap_path, node_path, pod_path, pool_path, sandbox_path
-from sandberth.kube.resources.effectiveflags import effective_flags
+from sandberth.kube.effectiveflags import effective_flags
 from sandberth.kube.resources.nodecapacity import StoredReport
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import PodFacts
