@@ -171,7 +171,7 @@ def test_dashboard_lists_an_unplaceable_sandbox_once_with_its_reasons(
         entry = visitor.page.locator("#entries > li").filter(has_text=f"{sandboxes.namespace}/giant")
         expect(entry).to_contain_text(f"no node: {NODES} ")
         visitor.shows_figure("waiting", "1")
-        visitor.shows_figure("waiting-note", "no eligible node yet")
+        visitor.shows_figure("waiting-note", "1 NoEligibleNode")
         expect(entry).to_have_count(1)
         sandboxes.delete("giant")
         visitor.shows_figure("waiting", "0")

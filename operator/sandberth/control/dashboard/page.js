@@ -94,6 +94,7 @@ function drawNodes() {
   put($("no-nodes"), nodes.length ? "No node has that in its name or state." : "The cluster has no nodes.");
   put($("end"), scaleText(end));
   put($("track"), `${end === 1 ? "" : `${scaleText(end)} of `}capacity, with overcommit`);
+  put($("zoom"), end < 1 ? `Zoomed in: a full bar is ${scaleText(end)}` : "");
   put($("shown"), found.length === nodes.length && shown.length === found.length ? "" : `${whole.format(shown.length)} of ${whole.format(nodes.length)} shown`);
   $("more").hidden = shown.length === found.length; put($("more"), `Show ${Math.min(MORE, found.length - shown.length)} more`);
   drawQuay(end);

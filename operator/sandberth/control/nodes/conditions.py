@@ -90,7 +90,7 @@ def unreachable_message(node: Node) -> str:
     subject = counted(node.account.sandboxes, "Sandbox there is", "Sandboxes there are")
     return (
         f"it is not ready, so {subject} unreachable (NodeUnreachable); "
-        "repair it, or declare it dead (docs/operations.md#a-dead-node)"
+        "repair it, or make sure that it is off and declare it dead (docs/operations.md#a-dead-node)"
     )
 
 
