@@ -315,7 +315,8 @@ def restore(file, cluster, objects):
     kinds = (*WORKLOAD_KINDS, "NodeCapacity", "Lease")
     bodies = [body for kind in kinds for body in stored(file, kind)]
     for namespace in {body["metadata"].get("namespace") for body in bodies} - {None, OPERATORS_HOME}:
-        a_home(objects, namespace)
+        if objects.get("Namespace", namespace) is None:
+            a_home(objects, namespace)
     uids = {}
     for capacity in stored(file, "NodeCapacity"):
         (node,) = capacity["metadata"]["ownerReferences"]

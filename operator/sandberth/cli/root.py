@@ -85,8 +85,7 @@ def _app_for(arguments: list[str]) -> typer.Typer:
     """Return the Typer app. For a frequent command such as `run`, build only that command so that it starts faster."""
     if not arguments or arguments[0] not in _EVERYDAY:
         return app
-    gc.set_threshold(500_000)  # Imports create little garbage, so collecting less often speeds up the start.
-    atexit.register(gc.freeze)
+    gc.set_threshold(500_000)
     only = copy.copy(app)
     only.registered_commands = [_EVERYDAY[arguments[0]]]
     only.registered_groups = []
@@ -97,6 +96,9 @@ def main() -> None:
     """Run the command line: an error is one line on stderr, with exit code 2 for bad usage and 1 for a failure."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # Escape characters that the locale cannot encode.
+    # Imports create little garbage, so collecting less often speeds up the start. At the exit it is of no use at all.
+    gc.set_threshold(20_000)
+    atexit.register(gc.freeze)
     completion.enable_completion()
     name = completion.program_name(sys.argv[0])
     try:

@@ -282,16 +282,19 @@ def assert_rollback_works(upgrade_cluster, source):
         then.kill()
 
 
-@pytest.mark.parametrize("release", BETWEEN)
-def test_stored_objects_are_loaded_but_not_rewritten(upgrade_cluster, release):
-    file = RELEASES[release]
-    sandboxes = released.restore(file, upgrade_cluster.cluster, upgrade_cluster.objects)
-    program = upgrade_cluster.operator("upgraded", *options_for(file))
-    upgrade_cluster.crash(program)  # The stored Lease is still held.
-    try:
-        upgrade_cluster.assert_objects_unchanged(program, sandboxes)
-    finally:
-        program.kill()
+@pytest.mark.timeout(600)
+def test_stored_objects_of_the_releases_between_are_loaded_but_not_rewritten(upgrade_cluster):
+    for release in BETWEEN:
+        print(f"the objects of {release}")
+        file = RELEASES[release]
+        sandboxes = released.restore(file, upgrade_cluster.cluster, upgrade_cluster.objects)
+        program = upgrade_cluster.operator(release, *options_for(file))
+        upgrade_cluster.crash(program)  # The stored Lease is still held.
+        try:
+            upgrade_cluster.assert_objects_unchanged(program, sandboxes)
+        finally:
+            program.kill()
+        upgrade_cluster.clear()
 
 
 @pytest.mark.parametrize(
