@@ -146,6 +146,8 @@ def _on_all_nodes(image: str) -> dict[str, Sequence[str]]:
 
 
 CASES = {
+    # Its result varies most with the operator's random choices, which follow from the seed only in the first case.
+    "mixed-memory": mixed_memory,
     "listed-images": listed_images,
     "new-images": new_images,
     "hidden-load": hidden_load,
@@ -155,7 +157,6 @@ CASES = {
     "busy-node": busy_node,
     "after-outage": after_outage,
     "big": full_nodes,
-    "mixed-memory": mixed_memory,
     "mixed-cpu": mixed_cpu,
     "equal-sizes": equal_sizes,
 }
