@@ -136,6 +136,7 @@ def _build(go: Path, name: str, program: Program, directory: Path, progress: Pro
     unfinished = directory / f".{name}.{os.getpid()}"
     argv = [str(go), "build", "-mod=readonly", "-p", str(os.cpu_count() or 1), "-trimpath"]
     argv += ["-gcflags", "all=-dwarf=false"]  # The linker would drop the debugging information anyway.
+    argv += ["-gcflags", "k8s.io/client-go/...=-dwarf=false -l"]  # Inlining this huge, mostly unused code takes long.
     argv += ["-ldflags", _linker_flags(module), "-o", str(unfinished), program.package]
     try:
         with log.open("wb") as output:
