@@ -17,12 +17,15 @@ import pytest
 
 from sandberth.cli.doctor.checks import waiting
 from sandberth.kube import names
+from sandberth.lab.burst.localcluster import restart_reporter
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
+from tests.integration.support.applying import wait_for_policies
 from tests.integration.support.browser import chromium, visit
 from tests.integration.support.cli import run_command
 from tests.integration.support.harness import Objects, wait_for
 from tests.integration.support.prometheus import assert_alerts
+from tests.released.objects import a_home
 from tests.support.exposition import value_of
 
 pytestmark = pytest.mark.integration
@@ -54,9 +57,6 @@ class Site:
     def create(self, namespace, name, spec):
         body = {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "spec": spec}
         self.objects.create(body | {"metadata": {"name": name, "namespace": namespace}})
-
-    def start_reporter(self):
-        services.start_reporter(self.cluster, interval="2s")
 
     def forget_log(self):
         self._log_start += len(self.log())
@@ -90,13 +90,17 @@ class Site:
     def metrics(self):
         return services.metrics(self.cluster)
 
+    def metrics_while_reporting(self):
+        services.report_now(self.cluster)
+        return self.metrics()
+
     def wait_until_shown(self, view, pattern):
         read = getattr(self, view)
         wait_for(lambda: re.search(pattern, read()), 60, lambda: f"{view} shows {pattern!r}:\n{read()[-3000:]}")
 
     def wait_until_healthy(self):
         self.wait_until_shown("dashboard", r"(?s)none is waiting.*\b2 of 3.*none is stale.*\b0\.000")
-        self.wait_until_shown("metrics", NO_DRIFT)
+        self.wait_until_shown("metrics_while_reporting", NO_DRIFT)
 
 
 def a_spec(**placement):
@@ -118,9 +122,10 @@ def site(tmp_path_factory):
         objects = Objects(cluster, tmp_path_factory.mktemp("discovery") / "cache.json")
         with chromium() as browser, visit(browser, services.page_url(cluster)) as visitor:
             site = Site(cluster, objects, visitor)
-            site.start_reporter()
-            site.kubectl("create namespace team")
+            services.start_reporter(site.cluster)
+            a_home(objects, "team")
             site.kubectl("taint node node-0 node-role.kubernetes.io/control-plane:NoSchedule")
+            wait_for_policies(objects)
             for node in POOL:
                 site.kubectl(f"taint node {node} dedicated=sandboxes:NoSchedule")
                 site.kubectl(f"label node {node} dedicated=sandboxes")
@@ -207,9 +212,11 @@ def lost_permission(site):
 
 @contextmanager
 def stopped_reporter(site):
+    restart_reporter(site.cluster, "requests", interval_seconds=1)  # So its reports become stale within seconds.
+    wait_for(lambda: site.kubectl("get nodecapacities -o jsonpath={..intervalSeconds}") == "1 1 1", 60)
     services.stop(site.cluster, services.REPORTER)
     yield
-    site.start_reporter()
+    services.start_reporter(site.cluster)
 
 
 @contextmanager
@@ -272,7 +279,7 @@ FAULTS = {
     ),
     "imbalance": Fault(
         partial(more_sandboxes, count=1, spec=on("node-1") | {"resources": {"cpu": "48", "memory": "1Gi"}}),
-        {"top": "held: CV 0.600", "dashboard": "0.600", "metrics": rf"(?s){NO_DRIFT}.*_cv 0.(6|5999)"},
+        {"top": "held: CV 0.600", "dashboard": "0.600", "metrics_while_reporting": rf"(?s){NO_DRIFT}.*_cv 0.(6|5999)"},
         "SandberthImbalance",
         placements=1,
     ),

@@ -4,9 +4,12 @@ import pytest
 
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.nodes.conditions import is_cpu_saturated
+from sandberth.control.sandboxes.mergepatch import patched
 from sandberth.kube import names
 from sandberth.kube.api.paths import node_path
 from sandberth.kube.resources.nodecapacity import NodeCapacity
+from sandberth.kube.resources.objects import utc
+from sandberth.reporter.snapshot import report_body, take_snapshot
 from tests.support.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable
 from tests.unit.fake_api import Harness, Object
 
@@ -113,3 +116,26 @@ def test_node_is_saturated_only_if_it_is_overcommitted_and_known_to_be_busy(size
     fleet.accept_report(a_report(sequence=2, used=a_size(used, GIB)), NOW_S)
 
     assert is_cpu_saturated(fleet.by_name("node-a"), NOW_S + age_seconds) is expected
+
+
+@pytest.mark.parametrize("crd_is_old", [False, True])
+async def test_outdated_size_in_a_report_is_corrected_with_one_write_even_if_the_crd_drops_it(crd_is_old):
+    state = Harness().state
+    node = state.fleet.by_name("node-a")
+    owner = {"apiVersion": "v1", "kind": "Node", "name": "node-a", "uid": node.facts.uid}
+    metadata = {"name": "node-a", "uid": "uid", "resourceVersion": "5", "ownerReferences": [owner]}
+    report = report_body(take_snapshot([]), node.facts.uid, a_size(123), None, interval_seconds=20)
+    body = {"metadata": metadata, "status": {"report": report | {"epoch": 1, "sequence": 1}}}
+    state.stores.observe_capacity(body)
+
+    async def patch_status(_name, patch, version):
+        stored = patched(body, patch | {"metadata": {"resourceVersion": str(version + 1)}})
+        assert stored["status"]["view"]["capacity"] != report["capacity"]
+        if crd_is_old:
+            del stored["status"]["view"]["capacity"]
+        return stored
+
+    state.api.patch_capacity_status = patch_status
+    capacities = Capacities(state)
+
+    assert [await capacities.write_status(node, utc(0)) for _ in range(2)] == [True, False]
