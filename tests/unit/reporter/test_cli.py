@@ -1,5 +1,6 @@
 """Tests the options, usage errors and imports of `sandberth reporter`."""
 
+import re
 import subprocess
 import sys
 
@@ -62,7 +63,7 @@ def test_reporter_help_lists_the_options_and_imports_no_api_client() -> None:
         "--node-name",
     ):
         assert option in result.stdout
-    assert {"SANDBERTH_INTERVAL", "SIGUSR1"} <= set(result.stdout.replace("]", " ").split())
+    assert {"SANDBERTH_INTERVAL", "SIGUSR1"} <= set(re.findall(r"[\w-]+", result.stdout))
     assert result.stdout.endswith("set()\n")
 
 
