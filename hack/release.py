@@ -1,4 +1,4 @@
-"""Builds the files of a release into one folder: `make release`, or `python -m hack.release`.
+"""Builds the files of a release into one folder: `make release-files`, or `python -m hack.release`.
 
 They are the source archive, the wheel, the chart package, install.yaml and their checksums. The image is built
 separately, because that needs Docker. Nothing is uploaded, and the checkout is not changed.

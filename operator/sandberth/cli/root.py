@@ -85,7 +85,7 @@ def _app_for(arguments: list[str]) -> typer.Typer:
     """Return the Typer app. For a frequent command such as `run`, build only that command so that it starts faster."""
     if not arguments or arguments[0] not in _EVERYDAY:
         return app
-    gc.set_threshold(500_000)
+    gc.set_threshold(500_000)  # So high that no collection interrupts their imports.
     only = copy.copy(app)
     only.registered_commands = [_EVERYDAY[arguments[0]]]
     only.registered_groups = []

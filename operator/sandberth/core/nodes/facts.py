@@ -5,12 +5,14 @@ from dataclasses import dataclass, field
 
 _LEAVING_TAINTS = ("karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler")
 _SYSTEM_TAINTS = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", "CriticalAddonsOnly")
+# A node that is still starting has a taint with one of these keys or prefixes. Nobody should tolerate them.
 _STARTING_TAINTS = (
     "karpenter.sh/unregistered",
     "node.cloudprovider.kubernetes.io/uninitialized",
     "startup-taint.cluster-autoscaler.kubernetes.io/",
     "ignore-taint.cluster-autoscaler.kubernetes.io/",
 )
+# Kubernetes sets these taints while a node is in a bad state. A Pod that tolerates them would fail there.
 _CONDITION_TAINTS = ("node.kubernetes.io/", "node.cloudprovider.kubernetes.io/shutdown")
 
 

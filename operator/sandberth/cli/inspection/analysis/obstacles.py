@@ -19,8 +19,6 @@ from sandberth.core.wording import counted
 
 LARGER_NODE_REMEDY = "wait for room on a larger node, or add one"
 _EXAMPLES = 3
-# A node that is still starting has a taint with one of these keys or prefixes. Nobody should tolerate them.
-# Kubernetes sets these taints while a node is in a bad state. A Pod that tolerates them would fail there.
 
 
 @dataclass(frozen=True, slots=True)
