@@ -9,7 +9,8 @@ from functools import lru_cache
 from unittest import mock
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
 from tests.support.environment import isolate_environment
 
@@ -41,7 +42,13 @@ def pytest_addoption(parser):
     parser.addoption("--kubelets", default="kwok", help="kwok or builtin, for the integration tests' shared cluster")
 
 
+@given(st.none())
+def start_hypothesis(_):
+    """Its first run checks that something refers to its random generator, and would overlook a frozen object."""
+
+
 def pytest_collection_finish():
+    start_hypothesis()
     gc.freeze()  # The modules and tests stay to the end, so searching them for garbage would only take time.
 
 
