@@ -14,6 +14,7 @@ from sandberth.control.dashboard.pools import pool_rows
 from sandberth.control.dashboard.problems import node_problems, waiting_problems
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.dashboard.server import DashboardServer
+from sandberth.control.telemetry.decisions import Entry
 from sandberth.core.placement.spread import Spread, cpu_spread
 
 
@@ -21,12 +22,19 @@ class DashboardService:
     """The dashboard of one process of the operator or of `sandberth scores`."""
 
     def __init__(
-        self, state: State, *, role: Callable[[], str], leader: Callable[[], str], queues: Callable[[], Queues]
+        self,
+        state: State,
+        *,
+        role: Callable[[], str],
+        leader: Callable[[], str],
+        queues: Callable[[], Queues],
+        decisions: Callable[[], list[Entry]] | None = None,
     ) -> None:
         self._state = state
         self._role = role
         self._leader = leader
         self._queues = queues
+        self._decisions = decisions or state.decisions.newest_first
         self._rows = Rows()
         self._history = ImbalanceHistory()
         self._run_id = uuid.uuid4().hex
@@ -68,7 +76,7 @@ class DashboardService:
             flag_defaults=state.flag_defaults,
             ignored_flags=state.ignored_flags,
             problems=node_problems(state.fleet.nodes.values(), now_s) + waiting_problems(queues.waiting),
-            entries=state.decisions.newest_first(),
+            entries=self._decisions(),
             history_interval_seconds=INTERVAL_SECONDS,
         )
         if process.role == "scoring":

@@ -33,7 +33,9 @@ def most_preferred(spec: Mapping[str, Any], node_names: list[str], fleet: Fleet)
 
     Raises ValueError or PodSpecError if the affinity is invalid.
     """
-    affinity = msgspec.convert(spec.get("affinity") or {}, _Affinity).node_affinity
+    if not spec.get("affinity"):
+        return []
+    affinity = msgspec.convert(spec["affinity"], _Affinity).node_affinity
     if affinity is None or not affinity.preferred:
         return []
     preferences = affinity.preferred

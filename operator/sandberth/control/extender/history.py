@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from sandberth.control.scheduling.explanation import decision_record, placed_message
-from sandberth.control.telemetry.decisions import MAX_ENTRIES, DecisionLog
+from sandberth.control.telemetry.decisions import MAX_ENTRIES, DecisionLog, Entry
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.parameters import Parameters
@@ -38,11 +38,12 @@ class Scored(NamedTuple):
 class DecisionHistory:
     def __init__(self) -> None:
         self._by_uid: OrderedDict[str, Scored] = OrderedDict()
-        self._unpublished: deque[Scored] = deque(maxlen=MAX_ENTRIES)
+        self._unformatted: deque[Scored] = deque(maxlen=MAX_ENTRIES)
+        self._log = DecisionLog()
 
     def add(self, uid: str, scored: Scored) -> None:
         self._by_uid[uid] = scored
-        self._unpublished.append(scored)
+        self._unformatted.append(scored)
         if len(self._by_uid) > _MAX_DECISIONS:
             self._by_uid.popitem(last=False)
 
@@ -53,9 +54,9 @@ class DecisionHistory:
         record, message = self._by_uid[uid].describe()
         return msgspec.json.encode({"decision": record.to_api(), "message": message})
 
-    def publish(self, log: DecisionLog) -> None:
-        """Move the new decisions to the dashboard's log."""
-        while self._unpublished:
-            scored = self._unpublished.popleft()
+    def newest_first(self) -> list[Entry]:
+        while self._unformatted:
+            scored = self._unformatted.popleft()
             record, message = scored.describe()
-            log.add(scored.namespace, scored.name, record, message)
+            self._log.add(scored.namespace, scored.name, record, message)
+        return self._log.newest_first()

@@ -5,7 +5,6 @@ from random import Random
 
 from sandberth.control.extender import history as history_module
 from sandberth.control.extender.history import DecisionHistory, Scored
-from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.core.placement.parameters import Parameters
 from tests.support.builders import NOW_S, a_fleet, a_node, some_requirements
 from tests.support.placing import choose
@@ -41,11 +40,9 @@ def test_scheduler_extender_forgets_its_oldest_decision_when_its_history_is_full
 
 def test_scheduler_extender_publishes_each_decision_to_the_dashboard_once_and_in_order():
     history = DecisionHistory()
-    log = DecisionLog()
     for name in ("first", "second"):
         history.add(f"uid-{name}", a_decision(name))
 
-    history.publish(log)
-    history.publish(log)
+    history.newest_first()
 
-    assert [entry.name for entry in log.newest_first()] == ["second", "first"]
+    assert [entry.name for entry in history.newest_first()] == ["second", "first"]
