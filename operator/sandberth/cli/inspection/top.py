@@ -221,7 +221,7 @@ def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:
         _status(row),
         str(row.sandboxes),
         *((str(row.warm), cores_text(row.warm_cpu_millicores)) if warm else ()),
-        Styled(row.rejection or "", "red") if row.score is None else f"{row.score:.4f}",
+        _score(row),
         cpu(row.allocatable),
         cpu(row.accounted),
         cpu(row.reported),
@@ -239,6 +239,12 @@ def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:
     )
 
 
+def _score(row: "NodeRow") -> Cell:
+    if row.score is not None:
+        return f"{row.score:.4f}"
+    return Styled(row.rejection or "", "" if row.is_for_system_pods else "red")
+
+
 def _status(row: "NodeRow") -> Cell:
     words = [row.reason]
     if row.is_stale and row.reason != "Stale":
@@ -246,6 +252,8 @@ def _status(row: "NodeRow") -> Cell:
     if row.is_spare:
         words.append("Spare")
     text = ",".join(words)
+    if row.is_for_system_pods and text == "Tainted":
+        return text
     if not row.is_schedulable and not row.is_dedicated:
         return Styled(text, "red")
     return Styled(text, "" if row.freshness == "Fresh" else "yellow")

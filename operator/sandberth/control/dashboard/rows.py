@@ -38,7 +38,7 @@ class Row(NamedTuple):
     # The CPU of the node's warm Pods. It is already included in the total CPU that the node's Pods occupy.
     warm_cpu: int
     dedicated: bool  # It works, for Sandboxes that tolerate its taints.
-    for_system: bool  # Its taints are those of a control plane, and so no reason for concern.
+    for_system: bool
     message: str  # That of its condition Schedulable, unless it may quote a Sandbox.
 
 
@@ -108,7 +108,6 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
     allocatable = node.facts.allocatable
     age = account.report_age_seconds(now_s)
     used = None if account.report is None else account.report.used
-    taints = node.facts.hard_taints
     _, fresh = fresh_reason(account, now_s)
     schedulability = schedulability_of(node, overcommit_percent, now_s)
     return Row(
@@ -132,7 +131,7 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
         warm=account.warm,
         warm_cpu=account.score.warm_cpu,
         dedicated=schedulability.needs_only_toleration,
-        for_system=bool(taints) and all(taint.is_for_system_pods for taint in taints),
+        for_system=node.facts.is_for_system_pods,
         message="" if node.health.is_failing else schedulability.message,
     )
 

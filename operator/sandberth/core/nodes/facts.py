@@ -84,6 +84,12 @@ class NodeFacts:
         taints = self.hard_taints
         return bool(taints) and all(taint.is_lasting and not taint.is_for_system_pods for taint in taints)
 
+    @property
+    def is_for_system_pods(self) -> bool:
+        """Whether it has only the taints of a control plane, which are no reason for concern."""
+        taints = self.hard_taints
+        return bool(taints) and all(taint.is_for_system_pods for taint in taints)
+
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:

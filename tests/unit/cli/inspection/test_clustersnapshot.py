@@ -222,3 +222,17 @@ def test_top_watch_shows_an_invalid_flag_under_the_flags_in_force(snapshot: Clus
     lines = NodeTable(SANDBOX, {}, Sorting.NAME, Bars.NONE, Output.TABLE).live_lines(snapshot)
 
     assert lines[-1].startswith("flag best-of-k-memory-score=enabled: must be one of true")
+
+
+@pytest.mark.parametrize(
+    ("taint", "is_red"),
+    [("node-role.kubernetes.io/control-plane", False), ("team", False), ("node.kubernetes.io/disk-pressure", True)],
+)
+def test_top_shows_a_tainted_node_in_red_only_if_it_has_a_problem(snapshot, monkeypatch, taint, is_red):
+    node(snapshot, "a", taints=[{"key": taint, "effect": "NoSchedule"}])
+    report(snapshot, "a", "1")
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    monkeypatch.setenv("TERM", "xterm-256color")
+
+    assert ("\x1b[31m" in "".join(lines(snapshot))) == is_red

@@ -48,6 +48,7 @@ class NodeRow:
     rejection: Rejection | None
     is_spare: bool = False
     is_dedicated: bool = False  # It works, for Sandboxes that tolerate its taints.
+    is_for_system_pods: bool = False
     is_stale: bool = False
 
     @property
@@ -61,8 +62,10 @@ def rows_of(snapshot: ClusterSnapshot, requirements: Requirements) -> list[NodeR
     """Score the nodes for a Sandbox in the user's namespace, and the dedicated ones as if it tolerated their taints."""
     requirements = replace(requirements, namespace=snapshot.own_namespace)
     ordinary = _scores_or_rejections(snapshot, requirements)
-    constraints = replace(requirements.constraints, tolerations=(PodToleration(operator="Exists"),))
-    tolerant = _scores_or_rejections(snapshot, replace(requirements, constraints=constraints))
+    tolerant = ordinary
+    if any(node.facts.is_dedicated for node in snapshot.fleet.nodes.values()):
+        constraints = replace(requirements.constraints, tolerations=(PodToleration(operator="Exists"),))
+        tolerant = _scores_or_rejections(snapshot, replace(requirements, constraints=constraints))
     needed = needed_nodes(snapshot.fleet, requirements, snapshot.parameters, snapshot.now_s)
     rows = []
     for node in snapshot.fleet.nodes.values():
@@ -118,5 +121,6 @@ def _row(snapshot: ClusterSnapshot, node: Node, result: float | Rejection | None
         rejection=result if isinstance(result, Rejection) else None,
         is_spare=is_spare,
         is_dedicated=schedulability.needs_only_toleration,
+        is_for_system_pods=facts.is_for_system_pods,
         is_stale=fresh is FreshReason.STALE,
     )
