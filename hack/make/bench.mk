@@ -28,9 +28,9 @@ bench-inspect: venv docker frameworks ## 20 Inspect samples at once, with and wi
 	$(BIN)/pytest -q -s tests/long/bench/inspect_samples.py
 
 # 30 Pods for each node can even out a background of up to 30 times their size. A Pod without requests counts as 100m.
-PAIRS ?= 5
+PAIRS ?= 9
 BENCH_SCHEDULER = $(BIN)/sandberth bench --bed scheduler --bed-nodes 20 --compare scored-pod,pod --count 600 --burst --repeat $(PAIRS)
-bench-scheduler: programs ## compare the scheduler sandberth with kube-scheduler alone, with and without requests: build/scheduler (PAIRS=5)
+bench-scheduler: programs ## compare the scheduler sandberth with kube-scheduler alone, with and without requests: build/scheduler (PAIRS=9)
 	$(BENCH_SCHEDULER) --bed-node-cpu 64 --background 0-30 --cpu 1 --memory 1Gi --output-dir build/scheduler/requests
 	$(BENCH_SCHEDULER) --bed-node-cpu 8 --background 0-3 --cpu 100m --no-requests --output-dir build/scheduler/no-requests
 	$(BIN)/python -m tests.long.bench.scheduler_gate build/scheduler/*/bench.json

@@ -36,7 +36,7 @@ REST_SECONDS = 75.0
 AFTER_RESTART_SECONDS = 20.0
 STORMS = 3
 SINGLES_PER_STORM = 20
-TIMEOUT_SECONDS = 600.0
+TIMEOUT_SECONDS = 2400.0  # Only a run that hangs should reach this, however slow the machine is.
 MIB = 2**20
 
 
@@ -146,7 +146,7 @@ async def measure_finished(cluster: LocalCluster, many: int) -> None:
         await create_namespace(client, NAMESPACE)
         async with open_burst(client, NAMESPACE, SANDBOXES, finishing_manifest) as burst:
             await burst.create_all([burst.add(f"box-{number}") for number in range(many)], CREATES_AT_ONCE)
-            async with asyncio.timeout(4 * TIMEOUT_SECONDS):
+            async with asyncio.timeout(TIMEOUT_SECONDS):
                 while await has_unfinished(client):  # noqa: ASYNC110 - The burst does not record this stage.
                     await asyncio.sleep(20)
             print_result(f"operator, largest memory for {many:,} finished Sandboxes", high_water_mark(cluster))
