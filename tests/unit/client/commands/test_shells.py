@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shlex
 import shutil
 import signal
 import sys
@@ -9,13 +10,25 @@ import sys
 import pytest
 
 from sandberth import AsyncClient, ExecError, ExecInterrupted, ExecTimeout, SandboxNotFound
-from sandberth.client.commands import shells
+from sandberth.client.commands import shells, wrapper
 from sandberth.kube.api.kubeconfig import ClusterAccess
 from tests.support.processes import is_alive, until
 from tests.unit.client.local_node import LocalNode, local_sandbox
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
 EVERY_BYTE = bytes(range(256))
+
+
+@pytest.fixture(autouse=True)
+def hide_other_processes(monkeypatch, tmp_path):
+    """A new orphan makes a shell retire. In a container it sees only its own, but here /proc has the machine's."""
+    list_all = 'sb_processes=" $* "'
+    list_own = f"""sb_processes=" "
+        for sb_each; do
+          [ $sb_each/cwd -ef {shlex.quote(str(tmp_path))} ] && sb_processes="$sb_processes$sb_each "
+        done"""
+    assert list_all in wrapper._DEFINITIONS
+    monkeypatch.setattr(wrapper, "_DEFINITIONS", wrapper._DEFINITIONS.replace(list_all, list_own))
 
 
 async def shell_pid_of(sandbox):
@@ -38,8 +51,7 @@ async def test_commands_and_small_files_share_a_connection_but_no_state(node, sa
         assert await sandbox.files.read_bytes("file") == b"-%s\\n" + EVERY_BYTE * 100
         assert await sandbox.exec(["sh", "-c", "env; pwd; umask; cat"]) == before
 
-    # The test's processes share /proc with the machine's, whose orphans can make a shell retire.
-    assert len(node.commands) < 10
+    assert len(node.commands) == 1
 
 
 async def test_bash_that_keeps_here_documents_in_files_is_reused_too(tmp_path):
@@ -48,7 +60,7 @@ async def test_bash_that_keeps_here_documents_in_files_is_reused_too(tmp_path):
         results = [await sandbox.exec(["sh", "-c", "cat; echo b >&2"], stdin="a") for _ in range(10)]
 
     assert {(each.stdout, each.stderr) for each in results} == {("a", "b\n")}
-    assert len(node.commands) < 5
+    assert len(node.commands) == 1
 
 
 @pytest.mark.slow
