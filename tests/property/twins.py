@@ -3,6 +3,7 @@
 from dataclasses import replace
 from math import inf
 
+from tests.support.virtualcluster import MISSING_IMAGE
 from tests.support.worlds import Job, Kind, Node, Pool, World, batch, one_size, teacher
 
 GIB_BELOW_CEILING = 12.8  # On a node of 16Gi.
@@ -17,6 +18,8 @@ def _world(rng, nodes, jobs, **fields):
         "seed": rng.randrange(2**32),
         "reports_only_totals": rng.random() < 0.25,
         "start_seconds": rng.choice([1, 1, 1, 8]),
+        "grace_seconds": rng.choice([0, 2]),
+        "fault_rate": rng.choice([0, 0, 0.05]),
     }
     return World(nodes, jobs, **defaults | fields)
 
@@ -46,7 +49,7 @@ def with_a_pool(rng):
 
     others_arrive = 211 + gap * room + rng.uniform(0, 20)
     priority = rng.choice(["high", "high", ""])
-    match rng.choice(["nobody", "another kind", "another kind", "one that never fits"]):
+    match rng.choice(["nobody", "another kind", "another kind", "one that never fits", "a typo"]):
         case "another kind":
             size = rng.choice([3, 5, 7])
             jobs.append(Job("other", one_size(size, uses=size, priority=priority), others_arrive, life))
@@ -54,6 +57,8 @@ def with_a_pool(rng):
             jobs += [Job(f"session-{node.name}", one_size(1, 0.1), 130, preferred_node=node.name) for node in nodes]
             name, size = rng.choice([("blocked-for-ever", 15.5), ("too-large", 20)])
             jobs.append(Job(name, one_size(size, priority=priority), others_arrive))
+        case "a typo":
+            jobs.append(Job("typo", one_size(0.25, image=MISSING_IMAGE), others_arrive))
 
     world = _world(rng, nodes, jobs, flags={"best_of_k_cpu_ceiling": rng.choice([0, 0, 100])})
     pool = _pool(rng, kind, ready=rng.choice([2, room, room + 3]), at=rng.choice([135, 195]))
@@ -80,6 +85,8 @@ def with_another_node(rng):
         {"is_cordoned": True},
         {"failing_starts": inf},
         {"reports_until": 0},
+        {"settings": {"maxSandboxes": 1}},
+        {"settings": {"overcommitPercent": 50}},
     ]
     if rng.random() < 0.125:
         resident = Job("resident", one_size(extra.memory - 0.25, cpu=100), 155, preferred_node="extra")
@@ -113,7 +120,26 @@ def with_hidden_load(rng):
     return world, replace(world, nodes=[replace(node, is_declared=False) for node in nodes])
 
 
+def _heavy_wave(rng, nodes, *, at):
+    """Return a resident for each node, which teaches its usage, and a later wave that would overfill them all."""
+    kind = Kind(limit=8, uses=rng.choice([3, 4]), ramp=_ramp(rng))
+    residents = [Job(f"resident-{node.name}", kind, at=0, preferred_node=node.name) for node in nodes]
+    return residents + batch(kind, 6 * len(nodes), at=at, gap=rng.choice([0, 1]), life=kind.ramp + 30, name="wave")
+
+
 def with_a_flag_set_late(rng):
+    return rng.choice([_flag_set_beside_waiters, _flag_set_beside_waiters, flag_set_before_a_heavy_wave])(rng)
+
+
+def flag_set_before_a_heavy_wave(rng):
+    nodes = _nodes(rng)
+    jobs = _heavy_wave(rng, nodes, at=rng.choice([121, 200]))
+    flags = {"best_of_k_memory_ceiling": rng.choice([60, 80])}
+    world = _world(rng, nodes, jobs, flags=flags, min_seconds=1000)
+    return world, replace(world, flags={"best_of_k_memory_ceiling": 0}, flag_changes={120: flags})
+
+
+def _flag_set_beside_waiters(rng):
     """Either residents fill the nodes while the flag changes and jobs wait, or the jobs come afterwards."""
     flag, values = rng.choice(
         [
@@ -124,7 +150,7 @@ def with_a_flag_set_late(rng):
         ]
     )
     old, new = rng.sample(values, 2)
-    nodes = _nodes(rng, cpu=4000)
+    nodes = _nodes(rng, cpu=4000, settings=rng.choice([{}, {}, {}, {"overcommitPercent": 200}]))
     cpu = rng.choice([2000, 4000])
     kind = Kind(memory=1.5, limit=rng.choice([1.5, 4]), uses=1.5, cpu=cpu, uses_cpu=cpu)
     count = rng.choice([0, 2, 10])
@@ -141,6 +167,17 @@ def with_a_flag_set_late(rng):
 
 
 def with_a_restart(rng):
+    return rng.choice([_restart_beside_steady_pods, _restart_beside_steady_pods, restart_around_a_heavy_wave])(rng)
+
+
+def restart_around_a_heavy_wave(rng):
+    """The wave has ended when the run does, so that both runs end with the same Pods."""
+    nodes = _nodes(rng)
+    world = _world(rng, nodes, _heavy_wave(rng, nodes, at=200), min_seconds=800)
+    return world, replace(world, restarts=[rng.uniform(150, 260)])
+
+
+def _restart_beside_steady_pods(rng):
     """All Pods have their nodes before the restart, so that both runs end with the same ones."""
     nodes = [replace(node, reports_until=rng.choice([inf, inf, 150])) for node in _nodes(rng)]
     nodes[0] = replace(nodes[0], foreign_memory=rng.choice([0, 2]), foreign_cpu=500, is_declared=rng.random() < 0.5)

@@ -10,6 +10,7 @@ from sandberth.core.placement.fit import UNCONSTRAINED, Requirements
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.resources import Requests, Resources
 
+MIB = 1024**2
 GIB = 1024**3
 NOW_S = 1_000.0
 

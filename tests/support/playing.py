@@ -1,6 +1,7 @@
 """Plays a `World` on the virtual cluster, whose nodes then evict Pods when their memory runs out."""
 
 import asyncio
+from copy import deepcopy
 from dataclasses import dataclass, field
 from math import inf
 from random import Random
@@ -10,8 +11,9 @@ from sandberth.control.settings import Settings
 from sandberth.core.resources import Resources
 from sandberth.core.usage.profiles import RESOURCES
 from sandberth.flags import Flags
-from sandberth.kube.api.paths import node_path, pod_path
+from sandberth.kube.api.paths import pod_path
 from sandberth.kube.podbuilding import launcher
+from tests.support.audit import assert_comes_to_rest
 from tests.support.builders import GIB
 from tests.support.virtualcluster import INSTALLED_FLAGS, REPORT_SECONDS, VirtualCluster, now_s, slower_polls
 from tests.support.virtualtime import run_in_virtual_time
@@ -43,6 +45,8 @@ class Outcome:
 
 
 def play(world):
+    """Return the outcome of a world, and then check that its cluster comes to rest."""
+
     async def run():
         errors = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
@@ -63,6 +67,8 @@ class _WorldCluster(VirtualCluster):
         self.leader.state.rng.seed(world.seed)
         self.reports_only_totals = world.reports_only_totals
         self.api.start_seconds = world.start_seconds
+        self.api.grace_seconds = world.grace_seconds
+        self.flaky_writes.rate = world.fault_rate
         self.api.pod_watchers.append(self._observe_pod)
         self._world = world
         self._zero_s = now_s() + REPORT_SECONDS
@@ -73,14 +79,19 @@ class _WorldCluster(VirtualCluster):
         self._seen_pods = set()
         self._running_since = {}  # By the UID of a Pod.
         self._growing_until = 0
+        self._is_over = False
 
     @property
     def _time(self):
         return now_s() - self._zero_s
 
     def _at(self, time, action, *arguments):
+        def act():
+            if not self._is_over:
+                action(*arguments)
+
         if time < inf:
-            asyncio.get_running_loop().call_at(self._zero_s + time, action, *arguments)
+            asyncio.get_running_loop().call_at(self._zero_s + time, act)
 
     async def play(self):
         world = self._world
@@ -97,17 +108,19 @@ class _WorldCluster(VirtualCluster):
             self._at(time, lambda: self._tasks.create_task(self.restart()))
 
         deadline = max((job.at for job in world.jobs), default=0) + world.patience
-        while self._time < world.min_seconds or (self._time < deadline and not self._is_at_rest()):
+        while self._time < world.min_seconds or (self._time < deadline and not self._has_played_out()):
             may_grow = self._time < self._growing_until
             await asyncio.sleep(_STEP_SECONDS)
             if may_grow:
                 for node in world.nodes:
                     self._evict_from(node)
+        outcome = deepcopy(self._final_outcome())
+        self._is_over = True
+        await assert_comes_to_rest(self)
         self.stop()
-        assert self.leader.sandboxes.queue.failures == self.leader.pools.queue.failures == 0
-        return self._final_outcome()
+        return outcome
 
-    def _is_at_rest(self):
+    def _has_played_out(self):
         return inf not in self._outcome.waits.values() and self._time > self._growing_until
 
     def _final_outcome(self):
@@ -127,17 +140,15 @@ class _WorldCluster(VirtualCluster):
         name = node.name
         self.background[name] = Resources(node.foreign_cpu, int(node.foreign_memory * GIB))
         self.api.failing_starts[name] = node.failing_starts
+        self.set_node_settings(name, **node.settings)
         self.add_node(name, f"{node.cpu}m", mebibytes(node.memory))
         if node.reports_until <= node.at:
             self.reporters[name].cancel()
         self._at(node.reports_until, self.reporters[name].cancel)
         if node.is_cordoned:
-            self.api.store(node_path(name), self.api.objects[node_path(name)] | {"spec": {"unschedulable": True}})
-        if node.is_declared:  # This Pod stays Pending, as its usage is part of the background already.
-            requests = {"cpu": f"{node.foreign_cpu}m", "memory": mebibytes(node.foreign_memory)}
-            spec = {"nodeName": name, "containers": [{"name": "main", "resources": {"requests": requests}}]}
-            pod = {"metadata": {"name": name, "namespace": "other"}, "spec": spec, "status": {"phase": "Pending"}}
-            self.api.store(pod_path("other", name), pod)
+            self.cordon(name)
+        if node.is_declared:
+            self.add_other_pod(name, cpu=f"{node.foreign_cpu}m", memory=mebibytes(node.foreign_memory))
 
     def _submit(self, job):
         spec = job.kind.spec

@@ -25,10 +25,13 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.resources import ZERO, Resources
 from sandberth.flags import Flags
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.paths import capacity_path, path_of, pod_path, pool_path, quota_path, sandbox_path
+from sandberth.kube.api.paths import capacity_path, node_path, pod_path, pool_path, quota_path, sandbox_path
+from sandberth.kube.podbuilding import launcher
 from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.reporter.snapshot import report_body, take_snapshot
+from tests.support.builders import MIB
+from tests.support.flakywrites import FlakyWrites
 from tests.unit.fake_api import FakeApi
 
 REPORT_SECONDS = 20
@@ -39,6 +42,10 @@ INSTALLED_FLAGS = {
     "best_of_k_memory_score": True,
     "best_of_k_image_locality": True,
 }
+# No node can start these.
+MISSING_IMAGE = "pyhton:3"
+MISSING_COMMAND = ["pyhton"]
+_NO_SUCH_IMAGE = f'failed to resolve reference "{MISSING_IMAGE}": not found'
 _WATCH_DELAY_SECONDS = 0.01
 _HEALTH_REVIEW_SECONDS = 5
 _RESOURCES = ("nodes", "nodecapacities", "sandboxpools", "sandboxes", "pods")  # In the order of the first lists.
@@ -69,9 +76,13 @@ class WatchedApi(FakeApi):
         self.replicas = []
         self.quotas = {}
         self.pods = {}  # Decoded, by path.
+        self.pods_created = 0
         self.pod_watchers = []  # Each is called at once with every stored Pod.
+        self.watchers = []  # Each is called at once with the path and body of every change, and whether it is deleted.
+        self.pool_conditions = set()  # Each reason and message that a pool has ever shown.
         self.failing_starts = Counter()  # How many more Pods each node fails to start.
         self.start_seconds = 1
+        self.grace_seconds = 0  # How long a deleted Pod stays on its node.
         self._rng = rng
         self._events = []
 
@@ -97,6 +108,8 @@ class WatchedApi(FakeApi):
             self._send(path, body, deleted=True)
 
     def _send(self, path, body, deleted):
+        for watcher in self.watchers:
+            watcher(path, body, deleted)
         self._events.append((path, _copy(body), deleted))
         asyncio.get_running_loop().call_later(_WATCH_DELAY_SECONDS, self._deliver_oldest_event)
 
@@ -106,7 +119,7 @@ class WatchedApi(FakeApi):
             replica.observe(*event)
 
     def pod_count(self, namespace):
-        return sum(pod.namespace == namespace for pod in self.pods.values())
+        return sum(pod.namespace == namespace and not pod.terminal for pod in self.pods.values())
 
     def is_at_quota(self, namespace):
         return namespace in self.quotas and self.pod_count(namespace) >= self.quotas[namespace]
@@ -135,6 +148,7 @@ class WatchedApi(FakeApi):
         path = pod_path(pod["metadata"]["namespace"], pod["metadata"]["name"])
         if path in self.objects:
             raise ApiError(409, "AlreadyExists", "it exists")
+        self.pods_created += 1
         asyncio.get_running_loop().call_later(self.start_seconds, self._start, path)
         return self.store(path, pod), ()
 
@@ -144,11 +158,18 @@ class WatchedApi(FakeApi):
 
     def _start(self, path):
         pod = self.objects.get(path)
-        if pod is None or "nodeName" not in pod["spec"]:
+        if pod is None or "nodeName" not in pod["spec"] or "deletionTimestamp" in pod["metadata"]:
             return
         node_name = pod["spec"]["nodeName"]
-        container = {"name": pod["spec"]["containers"][0]["name"]}
-        if self.failing_starts[node_name]:
+        main = pod["spec"]["containers"][0]
+        container = {"name": main["name"]}
+        if main["image"] == MISSING_IMAGE:
+            container["state"] = {"waiting": {"reason": "ErrImagePull", "message": _NO_SUCH_IMAGE}}
+            pod["status"] = {"phase": "Pending", "containerStatuses": [container]}
+        elif main.get("command") == MISSING_COMMAND:
+            container["state"] = {"terminated": {"reason": "StartError", "exitCode": 128}}
+            pod["status"] = {"phase": "Failed", "containerStatuses": [container]}
+        elif self.failing_starts[node_name]:
             self.failing_starts[node_name] -= 1
             container["state"] = {"waiting": {"reason": "CreateContainerError", "message": "the runtime is broken"}}
             pod["status"] = {"phase": "Pending", "containerStatuses": [container]}
@@ -175,24 +196,38 @@ class WatchedApi(FakeApi):
 
     async def patch_pool_status(self, pool, status):
         path = pool_path(pool.metadata.namespace, pool.name)
+        self.pool_conditions.update((each["reason"], each["message"]) for each in status["conditions"])
         return self.store(path, patched(await self._current(path, None), {"status": status}))
 
     async def put_sandbox_status(self, metadata, status):
         path = sandbox_path(metadata["namespace"], metadata["name"])
         return self.store(path, await self._current(path, metadata["resourceVersion"]) | {"status": status})
 
-    async def delete_pod(self, namespace, name, uid, resource_version=None, **_):
+    async def delete_pod(self, namespace, name, uid, resource_version=None, *, at_once=False):
         await self._delay()
         is_deleted = await super().delete_pod(namespace, name, uid, resource_version)
         if is_deleted:
-            self.remove(pod_path(namespace, name))
+            self.terminate(pod_path(namespace, name), 0 if at_once else self.grace_seconds)
         return is_deleted
+
+    def terminate(self, path, grace_seconds):
+        pod = self.pods[path]
+        if not grace_seconds or not pod.bound or pod.terminal:
+            self.remove(path)
+        elif not pod.deleting:
+            self.objects[path]["metadata"]["deletionTimestamp"] = _timestamp()
+            self.store(path, self.objects[path])
+            asyncio.get_running_loop().call_later(grace_seconds, self._remove_terminated, path, pod.uid)
+
+    def _remove_terminated(self, path, uid):
+        if path in self.pods and self.pods[path].uid == uid:
+            self.remove(path)
 
     async def ensure_configmap(self, _body):
         await self._delay()
 
-    async def delete_warm_pod(self, pod, **_):
-        return await self.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version)
+    async def delete_warm_pod(self, pod, *, at_once=False):
+        return await self.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version, at_once=at_once)
 
 
 class Replica:
@@ -242,6 +277,12 @@ class Replica:
     def metric(self, name):
         return self.state.metrics.registry.get_sample_value(name)
 
+    @property
+    def unexpected_exceptions(self):
+        """Count those that a work queue or a cache has only logged."""
+        in_listeners = sum(store.listener_errors for store in self.state.stores.by_resource.values())
+        return self.sandboxes.queue.failures + self.pools.queue.failures + in_listeners
+
 
 class VirtualCluster:
     """`shares` has the part of its limits that each Pod of a namespace uses, and `background` the rest, by node."""
@@ -252,6 +293,9 @@ class VirtualCluster:
         self.background = {}
         self.reporters = {}
         self.reports_only_totals = False  # As those of the source `api` do.
+        self.all_replicas = []  # Also the former leaders.
+        self.flaky_writes = FlakyWrites(self.api, Random(seed))
+        self._node_settings = {}
         self._tasks = tasks
         self._settings = settings
         self._flags = flags
@@ -259,7 +303,9 @@ class VirtualCluster:
         self._leading = tasks.create_task(self.leader.lead())
 
     def new_replica(self):
-        return Replica(self.api, self._settings, self._flags)
+        replica = Replica(self.api, self._settings, self._flags)
+        self.all_replicas.append(replica)
+        return replica
 
     async def hand_over_to(self, replica):
         self._leading.cancel()
@@ -280,18 +326,33 @@ class VirtualCluster:
     def stop(self):
         for task in (self._leading, *self.reporters.values()):
             task.cancel()
+        assert not any(replica.unexpected_exceptions for replica in self.all_replicas)
 
     def add_node(self, name, cpu="8", memory="16Gi"):
         allocatable = {"cpu": cpu, "memory": memory, "pods": "110"}
         status = {"allocatable": allocatable, "conditions": [{"type": "Ready", "status": "True"}]}
         labels = {"name": name, "kubernetes.io/arch": "amd64"}
         body = {"metadata": {"name": name, "labels": labels}, "spec": {}, "status": status}
-        node = self.api.store(path_of("", "v1", "nodes", name=name), body)
+        node = self.api.store(node_path(name), body)
         self.reporters[name] = self._tasks.create_task(self._report(name, node["metadata"]["uid"]))
+
+    def set_node_settings(self, name, **spec):
+        self._node_settings[name] = spec
+        if (capacity := self.api.objects.get(capacity_path(name))) is not None:
+            self.api.store(capacity_path(name), capacity | {"spec": spec})
+
+    def cordon(self, name, *, is_cordoned=True):
+        self.api.store(node_path(name), self.api.objects[node_path(name)] | {"spec": {"unschedulable": is_cordoned}})
+
+    def add_other_pod(self, node_name, **requests):
+        """Add a Pod that only requests room. It stays Pending, so its usage has to be part of the background."""
+        spec = {"nodeName": node_name, "containers": [{"name": "main", "resources": {"requests": requests}}]}
+        pod = {"metadata": {"name": node_name, "namespace": "other"}, "spec": spec, "status": {"phase": "Pending"}}
+        self.api.store(pod_path("other", node_name), pod)
 
     def remove_node(self, name):
         self.reporters.pop(name).cancel()
-        self.api.remove(path_of("", "v1", "nodes", name=name))
+        self.api.remove(node_path(name))
         self.api.remove(capacity_path(name))
         for pod in self.pods_on(name):
             self.api.remove(pod_path(pod.namespace, pod.name))
@@ -312,13 +373,16 @@ class VirtualCluster:
                 with_cpu = [pod.attempt_id for pod in running if self._has_cpu_sample(pod)]
                 report["sandboxCpu"] = {key: samples[key].cpu_millicores for key in with_cpu}
                 report["sandboxMemory"] = {key: each.memory_bytes for key, each in samples.items()}
-            self.api.store(capacity_path(name), {"metadata": metadata, "spec": {}, "status": {"report": report}})
+            spec = self._node_settings.get(name, {})
+            self.api.store(capacity_path(name), {"metadata": metadata, "spec": spec, "status": {"report": report}})
             await asyncio.sleep(REPORT_SECONDS)
 
     def _has_cpu_sample(self, _pod):
         return True
 
     def _usage_of(self, pod):
+        if pod.warm is not None and pod.warm.on_claim:
+            return Resources(1, MIB)  # Only the launcher runs.
         cpu_share, memory_share = self.shares.get(pod.namespace, (0.01, 0.01))
         memory_limit = pod.requests.memory_bytes + pod.requests.memory_burst_bytes
         return Resources(int(cpu_share * pod.nominal.cpu_millicores), int(memory_share * memory_limit))
@@ -327,13 +391,28 @@ class VirtualCluster:
         body = {"metadata": {"name": name, "namespace": namespace}, "spec": spec}
         return self.api.store(sandbox_path(namespace, name), body)["metadata"]["uid"]
 
+    def touch(self, namespace, name):
+        """Give a Sandbox a new version, as a changed annotation would."""
+        path = sandbox_path(namespace, name)
+        self.api.store(path, self.api.objects[path])
+
     def delete(self, namespace, name):
         self.api.remove(sandbox_path(namespace, name))
 
-    def add_pool(self, namespace, spec, ready, start="AtOnce"):
+    def add_pool(self, namespace, spec, ready, start="AtOnce", max_age="1h"):
         metadata = {"name": "pool", "namespace": namespace}
-        body = {"metadata": metadata, "spec": {"ready": ready, "start": start, "template": {"spec": spec}}}
-        self.api.store(pool_path(namespace, "pool"), body)
+        pool_spec = {"ready": ready, "start": start, "maxAge": max_age, "template": {"spec": spec}}
+        self.api.store(pool_path(namespace, "pool"), {"metadata": metadata, "spec": pool_spec})
+
+    def edit_pool(self, namespace, **fields):
+        pool = self.api.objects[pool_path(namespace, "pool")]
+        pool["spec"] |= fields
+        pool["metadata"]["generation"] += 1
+        self.api.store(pool_path(namespace, "pool"), pool)
+
+    def pool_condition(self, namespace):
+        (condition,) = self.api.objects[pool_path(namespace, "pool")]["status"]["conditions"]
+        return condition
 
     def message_of(self, namespace, name):
         conditions = self.api.objects[sandbox_path(namespace, name)]["status"]["conditions"]
@@ -358,9 +437,13 @@ def slower_polls():
 async def virtual_cluster(seed=0, settings=None, **flags):
     async with asyncio.TaskGroup() as tasks:
         cluster = VirtualCluster(tasks, seed, settings or Settings(), Flags(**INSTALLED_FLAGS | flags))
-        yield cluster
+        with mock.patch.object(launcher, "configmap"):  # The launcher may not be built.
+            yield cluster
         cluster.stop()
-        assert cluster.leader.sandboxes.queue.failures == cluster.leader.pools.queue.failures == 0
+
+
+def never_starts(spec):
+    return spec.image == MISSING_IMAGE or list(spec.command) == MISSING_COMMAND
 
 
 def a_spec(cpu="100m", memory="512Mi", limit=None, priority=""):

@@ -21,11 +21,12 @@ class Kind:
     uses_cpu: int = 100
     priority: str = ""
     ramp: float = 10  # How long it takes to reach its usage.
+    image: str = "busybox"  # One with a priority ignores it.
 
     @property
     def spec(self):
         spec = a_spec(f"{self.cpu}m", mebibytes(self.memory), mebibytes(self.limit), self.priority)
-        return spec if self.priority else spec | {"command": ["work"]}
+        return spec if self.priority else spec | {"image": self.image, "command": ["work"]}
 
 
 def one_size(memory, uses=1, namespace="ops", **fields):
@@ -62,6 +63,7 @@ class Node:
     is_cordoned: bool = False
     failing_starts: float = 0
     reports_until: float = inf
+    settings: dict = field(default_factory=dict)  # The spec of its NodeCapacity.
     at: float = 0
 
 
@@ -84,6 +86,8 @@ class World:
     restarts: Sequence[float] = ()
     reports_only_totals: bool = False
     start_seconds: float = 1
+    grace_seconds: float = 0
+    fault_rate: float = 0  # The share of writes that fail, or whose response is late or lost.
     scheduler_after: float | None = None
     seed: int = 0  # For the operator's choices, the API server's delays and the phases of the reports.
     min_seconds: float = 0

@@ -1,6 +1,7 @@
 """Tests the queue for nodes where namespaces differ in usage, and its safety net, in virtual time."""
 
 import asyncio
+from copy import deepcopy
 from dataclasses import replace
 
 import pytest
@@ -10,6 +11,7 @@ from sandberth.control.pools import preemption
 from sandberth.control.sandboxes.placing import decision
 from sandberth.control.settings import Settings
 from sandberth.core.resources import Resources
+from sandberth.kube.api.paths import pod_path
 from tests.support.builders import GIB
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
@@ -185,3 +187,31 @@ async def test_node_that_is_full_only_for_the_second_namespace_stays_marked_for_
             marked.append([pod.node_name for pod in full_nodes.plan()])
 
         assert marked[1:] == [["a"]] * 4
+
+
+@in_virtual_time
+async def test_all_waiters_get_the_room_that_was_freed_during_a_takeover():
+    """The small one's start changes the turns, so that each large one finds the other ahead of it."""
+    large = a_spec(memory="6Gi")
+    read_seconds = {"large-a": 0.01, "small": 0.02, "large-b": 0.03}
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.submit("ops", "resident", a_spec(memory="16Gi"))
+        for namespace, name, spec in [("b", "small", a_spec()), ("a", "large-a", large), ("b", "large-b", large)]:
+            await asyncio.sleep(2)
+            cluster.submit(namespace, name, spec)
+        await asyncio.sleep(2)
+
+        async def get(path):
+            await asyncio.sleep(read_seconds.get(path.rpartition("/")[2], 0))
+            return deepcopy(cluster.api.objects.get(path))
+
+        cluster.api.get = get
+        takeover = asyncio.create_task(cluster.restart())
+        await asyncio.sleep(0.1)
+        cluster.delete("ops", "resident")
+        cluster.api.remove(pod_path("ops", "resident"))
+        await takeover
+        await asyncio.sleep(10)
+
+        assert cluster.running() == {"small", "large-a", "large-b"}
