@@ -83,12 +83,21 @@ def unbound_pod_keeps_its_capacity_over_a_restart(operator_type: type[SimulatedO
     schedule.check()
 
 
+def pod_that_is_claimed_before_the_response_leaves_no_reservation(operator_type: type[SimulatedOperator]) -> None:
+    """The watch shows a new Pod and its claim, and only then the response to its create arrives."""
+    schedule = _begun(operator_type)
+    for move in (schedule.execute, schedule.watch, schedule.claim, schedule.watch, schedule.answer):
+        move()
+        schedule.check()
+
+
 CASES: tuple[Callable[[type[SimulatedOperator]], None], ...] = (
     create_that_times_out_keeps_its_reservation,
     no_new_attempt_begins_while_a_create_is_unanswered,
     restarted_operator_counts_existing_pods,
     repeated_create_keeps_its_reservation_when_the_first_pod_ends,
     unbound_pod_keeps_its_capacity_over_a_restart,
+    pod_that_is_claimed_before_the_response_leaves_no_reservation,
 )
 
 

@@ -101,9 +101,10 @@ def _never_under(
     name = account.node_name
     keys = account.allocations
     for pod in cluster.pods.values():
-        if _where(pod, known) != name or pod.terminal or pod.uid in keys or pod.attempt_id in keys:
+        attempt_id = _attempt_of(pod, known)
+        if _where(pod, known) != name or pod.terminal or pod.uid in keys or attempt_id in keys:
             continue
-        if f"{PLACEHOLDER_KEY_PREFIX}{pod.attempt_id}" in keys:
+        if f"{PLACEHOLDER_KEY_PREFIX}{attempt_id}" in keys:
             continue
         if pod.expected or pod.uid in known.pods:
             raise InvariantError("I1", f"{pod.uid} of {pod.attempt_id} is on {name} and holds no capacity")
@@ -124,6 +125,12 @@ def _never_under(
                 and (account.node_uid, attempt_id) not in known.overruled
             ):
                 raise InvariantError("I1", f"{attempt_id} runs on {name}, is listed, and does not count")
+
+
+def _attempt_of(pod: Pod, known: Knowledge) -> str | None:
+    """Return the attempt for which a Pod must count: the one that was last seen, or else its first."""
+    shown = known.pods.get(pod.uid)
+    return (pod.former_attempt_id or pod.attempt_id) if shown is None else shown.attempt_id
 
 
 def _where(pod: Pod, known: Knowledge) -> str:

@@ -83,10 +83,13 @@ class Knowledge:
             self.ended(holder)
         self.names[pod.name] = pod.uid
         self.pods[pod.uid] = pod
+        has_changed_hands = old is not None and old.attempt_id != pod.attempt_id
+        if has_changed_hands and not old.terminal:
+            self._add_tombstone(old)
         if pod.terminal:
             if old is None or not old.terminal:
                 self._add_tombstone(pod)
-        elif pod.attempt_id is not None and (old is None or old.node_name != pod.node_name):
+        elif pod.attempt_id is not None and (old is None or has_changed_hands or old.node_name != pod.node_name):
             self.placed_on(pod.attempt_id, pod.node_name)
 
     def answered_with(self, pod: PodFacts) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from sandberth.core.accounting.allocation import Allocation
 from sandberth.core.accounting.ledger import Ledger, PodAllocation
 from sandberth.core.nodes.report import Report
 from sandberth.kube.resources.pods import PodFacts
@@ -91,6 +92,16 @@ class TimeoutBeginsAnew(SimulatedOperator):
         assert sandbox.attempt is not None
         sandbox.memory.last_number = sandbox.attempt.number
         sandbox.memory.open_request = None
+
+
+class AnswerFindsOnlyThePod(Ledger):
+    def _finish_create_of_ended_pod(self, allocation: Allocation, pod: PodAllocation) -> None:
+        if pod.pod_uid not in self._pods:
+            super()._finish_create_of_ended_pod(allocation, pod)
+
+
+class ClaimKeepsReservation(SimulatedOperator):
+    ledger_type = AnswerFindsOnlyThePod
 
 
 class NoRebuild(SimulatedOperator):
@@ -190,6 +201,11 @@ LEDGER = (
         "a deleted Pod that a report adds again is never subtracted",
         SubtractsOnlyOnce,
         (partial(reports.test_deleted_pod_leaves_no_load_whatever_is_reported_while_it_terminates, events="listed"),),
+    ),
+    Mutant(
+        "a Pod that is claimed before the response keeps its reservation",
+        ClaimKeepsReservation,
+        (cases.pod_that_is_claimed_before_the_response_leaves_no_reservation,),
     ),
     Mutant("restart without rebuild", NoRebuild, (cases.restarted_operator_counts_existing_pods,)),
 )

@@ -37,6 +37,20 @@ class Schedule(Creating):
         if pod is not None:
             self.cluster.bind(pod, self._machine().name if self.chance(4) else pod.node_name)
 
+    def claim(self) -> None:
+        """A Sandbox takes a Pod as if it were a warm one, perhaps before its create is answered."""
+        if (pod := self._pod_in_first_hands()) is not None:
+            self.cluster.change_hands(pod, f"claimer{self.cluster.next()}")
+
+    def orphan(self) -> None:
+        """A Pod loses its owner, as with `kubectl delete --cascade=orphan`."""
+        if (pod := self._pod_in_first_hands()) is not None:
+            self.cluster.change_hands(pod, None)
+
+    def _pod_in_first_hands(self) -> Pod | None:
+        live = [pod for pod in self.cluster.pods.values() if pod.bound and not pod.terminal]
+        return self.pick([pod for pod in live if pod.attempt_id is not None and pod.former_attempt_id is None])
+
     def delete_from_outside(self) -> None:
         pod = self._any_pod()
         if pod is not None and not pod.deleting:
@@ -264,6 +278,8 @@ WEIGHTS: dict[str, int] = {
     "relist": 3,
     "bind": 6,
     "delete": 5,
+    "claim": 2,
+    "orphan": 1,
     "delete_from_outside": 2,
     "sync": 8,
     "exit": 3,

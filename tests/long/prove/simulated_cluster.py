@@ -36,6 +36,7 @@ class Pod:
     deleting: bool = False
     bound: bool = True
     aimed_at: str = ""
+    former_attempt_id: str | None = None  # The one that it had before it changed hands.
 
     @property
     def terminal(self) -> bool:
@@ -183,6 +184,14 @@ class SimulatedCluster:
     def bind(self, pod: Pod, node_name: str) -> None:
         pod.bound = True
         pod.node_name = node_name
+        self.changed(pod)
+
+    def change_hands(self, pod: Pod, owner_uid: str | None) -> None:
+        """Give a Pod another owner, or none. A read no longer tells its creator, so it counts once it is seen."""
+        pod.expected = False
+        pod.former_attempt_id = pod.attempt_id
+        pod.owner_uid = owner_uid
+        pod.attempt_id = None if owner_uid is None else f"{owner_uid}.1"
         self.changed(pod)
 
     def unbound(self) -> list[Pod]:

@@ -12,10 +12,11 @@ from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import patch
 
+from msgspec.structs import replace
+
 from sandberth.control.cache.accounting import allocation_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
-from sandberth.control.cache.warmpods import WarmPods
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.scheduling import binder
 from sandberth.control.scheduling.attempt import Attempts, OpenRequest
@@ -24,9 +25,9 @@ from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.images import Images
 from sandberth.core.placement.fleet import Fleet
-from sandberth.core.resources import Resources
+from sandberth.core.resources import Requests, Resources
 from sandberth.kube.api.store import Store
-from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts, Warm
 from tests.long.prove.knowledge import Knowledge
 from tests.long.prove.simulated_cluster import NAMESPACE, REQUESTS, Pod, ReportInTransit, Request
 from tests.support.builders import a_node
@@ -101,9 +102,9 @@ class SimulatedOperator:
             metrics=_NullMetrics(),
             stores=SimpleNamespace(pods=self.pods),
             ledger=self.ledger,
-            fleet=SimpleNamespace(images=Images(), by_name=lambda _: None),
+            fleet=SimpleNamespace(images=Images(), by_name=lambda _: None, pod_claimed=self.fleet.pod_claimed),
             pods_of=self.pods_of,
-            warm=WarmPods(self.fleet, now_s=lambda: 0.0),
+            warm=SimpleNamespace(apply_pod=lambda _old, _new: None),
             suppress_requeue=lambda _: nullcontext(),
             now_s=lambda: self.now_s,
         )
@@ -112,6 +113,10 @@ class SimulatedOperator:
         self.pods.subscribe(self._pod_changed)
 
     def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
+        if old is not None and new is not None and new.owner_uid not in {None, old.owner_uid}:
+            # The simulation has no pools, so a Pod looks warm only at the moment of its claim.
+            self.pods_of[old.owner_uid or ""].discard(old.uid)
+            old = replace(old, owner_uid=None, warm=Warm("pool", "pool", "", on_claim=False, limits=Requests()))
         try:
             self._handlers.apply_pod(old, new)
         except Exception as error:
