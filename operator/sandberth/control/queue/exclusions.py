@@ -64,6 +64,8 @@ class ExcludedNodes:
     _kubelet_rejections: int = 0
     _failed_bindings: int = 0
     _has_lacked_address: bool = False
+    _first_failed_s: float = 0.0  # These two have a meaning only after a failed start.
+    _last_failed_s: float = 0.0
     # The architectures that the Sandbox's image lacks, each with the fingerprint of the spec that named the image.
     _missing_architectures: tuple[tuple[str, int], ...] = ()
 
@@ -72,13 +74,19 @@ class ExcludedNodes:
         """Whether a node is excluded because kube-scheduler could not bind the Pod to it."""
         return any(each.is_for_failed_binding for each in self._by_uid.values())
 
+    def used_tries(self, start_deadline_seconds: float) -> int:
+        """Return how many failed starts count. Repeats on a node are free until the deadline after the first."""
+        if self._last_failed_s - self._first_failed_s > start_deadline_seconds:
+            return self.failed_starts
+        return self.failed_starts - self.repeated_failures
+
     def count_rejection(self, pod_uid: str, node: Node | None, now_s: float, rng: Random, *, uses_a_try: bool) -> None:
         """Exclude the node that did not run a Pod. Each Pod counts once."""
         if self._counted_pod == pod_uid:
             return
         self._counted_pod = pod_uid
         if uses_a_try:
-            self._count_try(node)
+            self._count_try(node, now_s)
         if node is None:
             return
         self._kubelet_rejections += 1
@@ -98,13 +106,16 @@ class ExcludedNodes:
             self._has_lacked_address = True  # That is common on new nodes, so the first time is free.
             self._remember_failed(node)
         else:
-            self._count_try(node)
+            self._count_try(node, now_s)
         seconds = _FAILED_START_EXCLUSION_SECONDS * (1 + self.repeated_failures) ** 2
         until_s = now_s + min(seconds, _MAX_FAILED_START_EXCLUSION_SECONDS)
         for uid in self.failed_nodes:
             self._by_uid[uid] = _Exclusion(until_s=until_s, expires_s=until_s)
 
-    def _count_try(self, node: Node | None) -> None:
+    def _count_try(self, node: Node | None, now_s: float) -> None:
+        if not self.failed_starts:
+            self._first_failed_s = now_s
+        self._last_failed_s = now_s
         self.failed_starts += 1
         if node is not None and node.facts.uid in self.failed_nodes:
             self.repeated_failures += 1

@@ -4,7 +4,7 @@ The node may be broken, so a program that has never run gets another one. But a 
 node, so the third is the last. If its Pod still waits there, the kubelet keeps trying until the start deadline.
 
 While the untried nodes are full, the Sandbox returns ever more rarely to one that has failed it, in case that has
-recovered. This uses up no try.
+recovered. This uses up no try, but only until `startDeadlineSeconds` after its first failure.
 """
 
 import re
@@ -77,8 +77,8 @@ class FailedStarts:
 
     async def is_last_try(self, work: Work, pod: PodFacts) -> bool:
         """Return whether the Sandbox has run out of tries or nodes. Call `count` first."""
-        excluded = work.notes.excluded
-        if excluded.failed_starts - excluded.repeated_failures >= MAX_FAILED_STARTS:
+        deadline_seconds = work.sandbox.spec.lifetime.start_deadline_seconds
+        if work.notes.excluded.used_tries(deadline_seconds) >= MAX_FAILED_STARTS:
             return True
         return not await self.has_another_node(work, pod, with_room=False)
 

@@ -504,10 +504,11 @@ async def fail_and_wait(cluster, failure):
 
 
 @pytest.mark.parametrize("failure", [exits("StartError"), FORBIDDEN], ids=["StartError", "SysctlForbidden"])
-async def test_last_try_is_kept_for_an_untried_node_that_is_full(failure):
+async def test_last_try_is_kept_for_an_untried_node_that_frees_within_the_start_deadline(failure):
     cluster = Cluster("ab")
     full = await cluster.start("other")
-    broken = await cluster.start(placement={"preferredNode": "ab".replace(full, "")})
+    lifetime = {"startDeadlineSeconds": 6000}
+    broken = await cluster.start(placement={"preferredNode": "ab".replace(full, "")}, lifetime=lifetime)
     for _ in range(3):
         await fail_and_wait(cluster, failure)
 
@@ -515,6 +516,27 @@ async def test_last_try_is_kept_for_an_untried_node_that_is_full(failure):
     await fail_and_wait(cluster, failure)
 
     assert cluster.nodes_tried()[1:] == [broken] * 4 + [full]
+
+
+@pytest.mark.parametrize(("deadline_seconds", "pods"), [(60, 3), (600, 3), (4000, 4)])
+@pytest.mark.parametrize(
+    "failure",
+    [exits("StartError"), FORBIDDEN, waits("ErrImagePull", NOT_FOUND), waits("CreateContainerError")],
+    ids=["StartError", "SysctlForbidden", "ErrImagePull", "CreateContainerError"],
+)
+async def test_repeats_beside_a_full_node_end_after_the_start_deadline(failure, deadline_seconds, pods):
+    cluster = Cluster("ab")
+    await cluster.start("other")
+    await cluster.start(lifetime={"startDeadlineSeconds": deadline_seconds})
+
+    for _ in range(pods):
+        cluster.pod()["metadata"]["creationTimestamp"] = DELETED  # Without one, a Pod has no start deadline.
+        await fail_and_wait(cluster, failure)
+    cluster.now_s += deadline_seconds
+    await cluster.step("uid-box")
+
+    assert len(cluster.nodes_tried()) == 1 + pods
+    assert cluster.status()["phase"] == "Failed"
 
 
 async def test_sandbox_that_its_only_node_rejects_fails_after_three_pods():
