@@ -50,6 +50,15 @@ class Head(NamedTuple, Generic[G]):
     is_first: bool
 
 
+class Place(NamedTuple, Generic[G]):
+    """Holds what a Sandbox gives up when it gets a node, in case that comes to nothing."""
+
+    ticket: Ticket
+    group: G
+    since_s: float
+    turn: int | None  # That of its namespace, if any Sandbox waited there.
+
+
 @dataclass(slots=True)
 class _Waiter(Generic[G]):
     ticket: Ticket
@@ -207,6 +216,16 @@ class NodeQueue(Generic[G]):
             self._pass_on(waiter.group)
         if was_overlooked:
             self._woken_by_safety_net |= self._woken  # The next one owes its retry to the safety net too.
+
+    def place_of(self, ticket: Ticket, group: G) -> Place[G]:
+        """Return the place of a Sandbox, whether it waits or has just arrived."""
+        return Place(ticket, group, self.since_s(ticket.uid), self._turns.get(ticket.namespace))
+
+    def put_back(self, place: Place[G]) -> None:
+        """Undo `remove_placed`."""
+        self._join(place.ticket, place.group, place.since_s)
+        if place.turn is not None:
+            self._turns[place.ticket.namespace] = place.turn
 
     async def sweep(self) -> None:
         """Retry the oldest Sandbox of each namespace in each group, head or not. This is the safety net."""

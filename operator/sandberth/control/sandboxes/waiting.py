@@ -12,7 +12,7 @@ from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.quota import QuotaQueues
-from sandberth.control.queue.unschedulable import Head, Label, NodeQueue, Ticket
+from sandberth.control.queue.unschedulable import Head, Label, NodeQueue, Place, Ticket
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.notes import NotesBySandbox
 from sandberth.control.sandboxes.work import Work
@@ -37,6 +37,9 @@ from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.podrequests import PodSpecError
 
 SAFETY_NET_PAUSE_SECONDS = 240.0  # This leaves a minute for the sweep, so that retries are at most five minutes apart.
+# A Sandbox whose turn has come keeps it through this many failures in a row. Their pauses add up to about eight
+# seconds, which outlasts an election in etcd.
+_MAX_FAILURES_IN_TURN = 5
 _WARM_POD_TICKET = Ticket(created_s=inf, first_version=0, uid="", namespace="")  # It comes after every Sandbox.
 _KeepingRule = Callable[[Waiter, Node, list[Waiter], Parameters, float], bool]
 
@@ -46,6 +49,11 @@ class Group(NamedTuple):
 
     requirements: Requirements
     excluded: frozenset[str]
+
+
+class _Errors(NamedTuple):
+    in_a_row: int = 0
+    retry_at_s: float = 0.0
 
 
 def group_of(requirements: Requirements, excluded: frozenset[str]) -> Group:
@@ -59,11 +67,12 @@ class Waits:
         self._state = state
         self._notes = notes
         self._queue = queue
-        self._errors: dict[str, int] = {}  # Counts each Sandbox's failed reconciles in a row.
+        self._errors: dict[str, _Errors] = {}  # Each Sandbox's failed reconciles.
+        self._former_places: dict[str, Place[Group]] = {}  # Of those that have got room, but no Pod yet.
         self._kept = KeptRoom(state.fleet)
         self.priorities = Priorities(state)
         self.for_node: NodeQueue[Group] = NodeQueue(
-            enqueue=queue.add,
+            enqueue=self._retry_for_node,
             precedence=self._precedence,
             now_s=state.now_s,
             labels_of=lambda group: group.requirements.constraints.node_selector,
@@ -77,10 +86,27 @@ class Waits:
             await asyncio.sleep(SAFETY_NET_PAUSE_SECONDS)
             await self.for_node.sweep()
 
-    def count_if_overlooked(self, uid: str) -> None:
-        """Count a Sandbox that is being placed, if it owes that to the safety net."""
-        if self.for_node.was_overlooked(uid):
+    def _retry_for_node(self, uid: str) -> None:
+        """Free room does not end the pause after an error, or each failed write would cause the next at once."""
+        retry_at_s = self._errors.get(uid, _Errors()).retry_at_s
+        self._queue.add_after(uid, retry_at_s - self._state.now_s())
+
+    def take_turn(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> None:
+        """Take a Sandbox out of the queue, because it has got room or a warm Pod."""
+        if self.for_node.was_overlooked(work.uid):
             self._state.metrics.safety_net_placements.inc()
+        self._former_places[work.uid] = self.for_node.place_of(work.ticket, group_of(requirements, excluded))
+        self.for_node.remove_placed(work.ticket)
+
+    def undo_turn(self, uid: str) -> None:
+        """Give a Sandbox its place back, and its namespace the turn, if a failed write has left it without a Pod."""
+        place = self._former_places.get(uid)
+        if place is not None and uid not in self.for_node:
+            self.for_node.put_back(place)
+
+    def end_turn(self, uid: str) -> None:
+        """Make a turn final, because the Sandbox has got a Pod with it, or waits for another reason."""
+        self._former_places.pop(uid, None)
 
     async def restore(self, waiting: Iterable[Work]) -> None:
         """Give the Sandboxes that waited under an earlier leader their places back, before any of them is tried."""
@@ -236,11 +262,15 @@ class Waits:
     def stop_waiting(self, work: Work) -> None:
         """Remove a Sandbox from the queues for nodes and quota, because it has a Pod or needs none."""
         work.notes.placing.waiting_since_s = None
-        self.for_node.remove(work.uid)
-        self.for_quota.remove(work.uid)
+        self.forget(work.uid)
 
     def forget(self, uid: str) -> None:
         """Remove a Sandbox that is deleted or cannot be tried now, so that it does not block others."""
+        self.end_turn(uid)
+        self.leave_queues(uid)
+
+    def leave_queues(self, uid: str) -> None:
+        """Like `forget`, but its turn can still be undone."""
         self.for_node.remove(uid)
         self.for_quota.remove(uid)
 
@@ -320,15 +350,20 @@ class Waits:
     def pause_after_reconcile(self, uid: str, error: SandberthError) -> float:
         """Count a failed reconcile, and return in how many seconds to repeat it."""
         self._state.metrics.retries.labels("sandbox", failure_of(error)).inc()
-        count = self._errors.get(uid, 0) + 1
-        self._errors[uid] = count
+        count = self._errors.get(uid, _Errors()).in_a_row + 1
         pause = pause_after(error, count, self._state.rng)
-        # A Sandbox whose reconciles keep failing stops waiting for nodes and quota, so that it blocks no others. A
-        # write conflict does not trigger this, because keep-alive renewals cause conflicts.
-        is_conflict = failure_of(error) is Failure.CONFLICT
-        if count > 1 and not is_conflict:
+        self._errors[uid] = _Errors(count, self._state.now_s() + pause)
+        # A Sandbox whose reconciles keep failing stops waiting for nodes and quota, so that it blocks no others.
+        if count > self._max_failures(uid, failure_of(error)):
             self.forget(uid)
         return pause
+
+    def _max_failures(self, uid: str, failure: Failure) -> float:
+        if failure is Failure.CONFLICT:
+            return inf  # Keep-alive renewals cause conflicts.
+        if uid in self._former_places and failure is not Failure.REJECTED:
+            return _MAX_FAILURES_IN_TURN
+        return 1
 
     def forget_errors(self, uid: str) -> None:
         """Reset the backoff for a Sandbox's failed reconciles."""

@@ -47,6 +47,7 @@ class Creates:
         except Unanswered as unanswered:
             return await self._schedule_retry(work, unanswered)
         work.notes.backoff.forget_rejections()
+        self._waits.end_turn(work.uid)
         self._waits.for_quota.remove(work.uid)
         if pod is None or pod.unbound is not None:
             return REQUEUE  # The Pod is already deleted, or still needs a node.
@@ -62,11 +63,12 @@ class Creates:
             yield
         except BaseException:
             self._binder.cancel_unless_in_doubt(work.notes.attempts)
+            self._waits.undo_turn(work.uid)
             raise
         self._adopt_own_write(work)
 
     async def _schedule_retry(self, work: Work, unanswered: Unanswered) -> Result:
-        self._waits.forget(work.uid)
+        self._waits.leave_queues(work.uid)
         request = work.notes.attempts.open_request
         retry = Result(self._waits.pause_after_create(request, unanswered.error))
         if request is None or not request.is_overdue(self._state.now_s()):

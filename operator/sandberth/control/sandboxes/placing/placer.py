@@ -63,6 +63,7 @@ class Placer:
 
     async def place(self, work: Work, unbound: PodFacts | None) -> PodFacts | Result:  # noqa: C901, PLR0911 - One for each action.
         """Take the next step towards a node. Return the Pod if it was placed, or left to kube-scheduler."""
+        self._waits.undo_turn(work.uid)  # Its last claim may have failed, or its create was throttled.
         inputs = await self._gatherer.sandbox_inputs(work, unbound)
         if inputs is None:
             return REQUEUE
@@ -73,8 +74,7 @@ class Placer:
         notes = work.notes.placing
         match action:
             case Claim(hit, requirements):
-                self._waits.count_if_overlooked(work.uid)
-                self._waits.for_node.remove_placed(work.ticket)
+                self._waits.take_turn(work, requirements, inputs.failures.excluded)
                 await self._claims.claim(work, hit, requirements)
                 self._waits.stop_waiting(work)
                 return REQUEUE
@@ -164,8 +164,7 @@ class Placer:
         opened.announce = announce
 
         work.notes.backoff.end()
-        self._waits.count_if_overlooked(work.uid)
-        self._waits.for_node.remove_placed(work.ticket)
+        self._waits.take_turn(work, action.requirements, inputs.failures.excluded)
 
     async def _replace(self, work: Work, unbound: PodFacts, why: str, *, is_ineffective: bool = False) -> Result:
         if is_ineffective:
@@ -210,6 +209,7 @@ class Placer:
     async def _wait(self, work: Work, wait: Wait, excluded: frozenset[str] = frozenset()) -> Result:
         """Put a Sandbox into the right queue, and write why it waits."""
         waits = self._waits
+        waits.end_turn(work.uid)
         record = None
         pause_seconds = inf
         match wait:

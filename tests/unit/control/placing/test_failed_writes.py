@@ -1,0 +1,98 @@
+"""Tests that a write which fails just as a Sandbox gets room costs neither its place nor its namespace's turn."""
+
+import asyncio
+
+import pytest
+
+from sandberth.kube.api.errors import ApiError
+from tests.support.virtualcluster import a_spec, slower_polls, virtual_cluster
+from tests.support.virtualtime import in_virtual_time
+
+NO_LEADER = ApiError(500, "InternalError", "etcdserver: leader changed")
+CONFLICT = ApiError(409, "Conflict", "it has changed")
+FORBIDDEN = ApiError(403, "Forbidden", "no")
+THROTTLED = ApiError(429, "TooManyRequests", "later", retry_after_seconds=1)
+WHOLE_NODE = a_spec(memory="16Gi")
+# The first Sandbox's priority, and the namespace of the one that must stay behind it.
+RIVALS = {"by priority": ("high", "other"), "by age": ("", "team"), "by turn": ("", "other")}
+
+
+@pytest.fixture(autouse=True)
+def _slower_polls():
+    with slower_polls():
+        yield
+
+
+async def queue_up(cluster, rival):
+    """An empty pool matches the first waiter, which therefore has to record its cold start."""
+    priority, namespace = RIVALS[rival]
+    spec = a_spec(memory="16Gi", priority=priority)
+    cluster.add_node("a")
+    cluster.add_pool("team", spec, ready=0)
+    for arrival in [("ops", "resident", WHOLE_NODE), ("team", "first", spec), (namespace, "second", WHOLE_NODE)]:
+        cluster.submit(*arrival)
+        await asyncio.sleep(5)
+
+
+@pytest.mark.parametrize(
+    ("write", "errors"),
+    [
+        ("put_sandbox_status", [NO_LEADER]),
+        ("put_sandbox_status", [NO_LEADER] * 4),
+        ("put_sandbox_status", [CONFLICT] * 7),
+        ("create_pod", [THROTTLED] * 2),
+    ],
+    ids=["one error", "four errors", "conflicts", "throttled"],
+)
+@pytest.mark.parametrize("rival", RIVALS)
+@in_virtual_time
+async def test_first_waiter_gets_the_room_although_its_write_fails(rival, write, errors):
+    async with virtual_cluster() as cluster:
+        await queue_up(cluster, rival)
+
+        cluster.flaky_writes.fail_next(write, "first", errors)
+        cluster.delete("ops", "resident")
+        await asyncio.sleep(30)
+
+        assert cluster.running() == {"first"}
+
+
+@pytest.mark.parametrize(("error", "max_seconds", "max_writes"), [(NO_LEADER, 12, 7), (FORBIDDEN, 3, 3)])
+@in_virtual_time
+async def test_waiter_whose_writes_keep_failing_backs_off_and_lets_the_next_one_pass(error, max_seconds, max_writes):
+    async with virtual_cluster() as cluster:
+        await queue_up(cluster, "by priority")
+        errors = [error] * 100
+
+        left = cluster.flaky_writes.fail_next("put_sandbox_status", "first", errors)
+        cluster.delete("ops", "resident")
+        await asyncio.sleep(max_seconds)
+
+        assert cluster.running() == {"second"}
+        assert len(errors) - len(left) <= max_writes
+
+
+@in_virtual_time
+async def test_waiter_whose_claim_meets_an_edit_keeps_the_turn_of_its_namespace():
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.add_pool("team", WHOLE_NODE, ready=1)
+        await asyncio.sleep(5)
+        cluster.set_node_settings("a", maxSandboxes=0)  # This forbids the claim, but leaves the warm Pod.
+        for namespace, name in [("team", "first"), ("other", "second")]:
+            await asyncio.sleep(5)
+            cluster.submit(namespace, name, WHOLE_NODE)
+        await asyncio.sleep(5)
+        put_status = cluster.api.put_sandbox_status
+
+        async def edit_first(metadata, status):
+            if status["phase"] == "Running":
+                cluster.api.put_sandbox_status = put_status
+                cluster.touch("team", "first")
+            return await put_status(metadata, status)
+
+        cluster.api.put_sandbox_status = edit_first
+        cluster.set_node_settings("a")
+        await asyncio.sleep(30)
+
+        assert cluster.running() == {"first"}
