@@ -11,9 +11,11 @@ import kopf
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange
 from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
+from sandberth.control.pools.brake import Brake
 from sandberth.control.pools.inventory import Inventory, problem_of, take_inventory
 from sandberth.control.pools.notes import PoolNotes, PoolProblem
 from sandberth.control.pools.preemption import Preemption, WaitingSandboxes
+from sandberth.control.pools.probation import find_suspects
 from sandberth.control.pools.refill import Refill
 from sandberth.control.pools.status import write_status
 from sandberth.control.pools.template import Template
@@ -161,7 +163,13 @@ class PoolController:
 
     def _handle_network_change(self, namespace: str) -> None:
         for cached in self._state.warm.pools.get(namespace, {}).values():
+            self._release_brake(cached.pool.uid)
             self._enqueue_soon(cached.pool.uid)
+
+    def _release_brake(self, uid: str) -> None:
+        """Start afresh after a change that may outdate a pool's Pods, or end its loop."""
+        if (notes := self._notes.get(uid)) is not None:
+            notes.brake = Brake()
 
     def handle_node_change(self, change: NodeChange) -> None:  # noqa: ARG002
         """Replace the Pods on a node that is no longer usable."""
@@ -178,6 +186,8 @@ class PoolController:
 
     def handle_flags_change(self) -> None:
         """Replace the Pods that the new flags would make different."""
+        for uid in self._notes:
+            self._release_brake(uid)
         self._enqueue_all()
 
     # --- reconciling ---
@@ -245,11 +255,13 @@ class PoolController:
         notes.backoff.count_failed_pods(inventory.failed, _first_failure(inventory), state.now_s(), state.rng)
 
         # 2. Delete those that the pool cannot use.
+        suspects = find_suspects(state, pool, notes, inventory)
         unwanted = inventory.failed + inventory.useless
         unwanted += inventory.take_surplus()
         unwanted += _take_to_make_room(notes, inventory)
         if template is not None:
             unwanted += self._refill.take_misplaced(template, notes, inventory)
+        notes.brake.review(suspects, [pod.uid for pod in unwanted], inventory.wanted, state.now_s())
         await self._delete(notes, unwanted)
 
         # 3. Create the missing ones.

@@ -5,6 +5,7 @@ from math import inf
 from random import Random
 from typing import NamedTuple
 
+from sandberth.control.pools.brake import Brake
 from sandberth.control.scheduling.attempt import Attempts
 from sandberth.kube.api.retries import pause_seconds
 from sandberth.kube.resources.pods import PodFacts
@@ -81,6 +82,7 @@ class PoolNotes:
 
     generation: int = 0
     backoff: PoolBackoff = field(default_factory=PoolBackoff)
+    brake: Brake = field(default_factory=Brake)
     last_slot: int = 0
     creates: list[Attempts] = field(default_factory=list)  # The creates and bindings whose outcome is unknown.
     created_s: dict[str, float] = field(default_factory=dict)
@@ -102,9 +104,10 @@ class PoolNotes:
     errors: int = 0  # Counts the pool's consecutive failed reconciles.
 
     def start_over(self, generation: int) -> None:
-        """End the backoff, because the spec has changed."""
+        """End the backoff and release the brake, because the spec has changed."""
         self.generation = generation
         self.backoff = PoolBackoff()
+        self.brake = Brake()
         self.deleted_for_room = 0
         self.stuck_replacements = 0
         self.non_root_until_s = -inf

@@ -10,11 +10,13 @@ from sandberth.control.pools.asking import ask_for_nodes
 from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.notes import PoolNotes, PoolProblem
 from sandberth.control.pools.preemption import Preemption
+from sandberth.control.pools.probation import engage_brake
 from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.admission import RECHECK_SECONDS
 from sandberth.control.scheduling.attempt import Attempts, OpenRequest
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
 from sandberth.control.scheduling.explanation import no_node_message
+from sandberth.control.scheduling.podflags import needs_another_request
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, Rejection
 from sandberth.core.placement.bestofk import choose, reserve
@@ -72,15 +74,11 @@ class Refill:
             for pod in inventory.unbound:
                 self._state.warm.discard(pod.uid)
             return
-        if len(inventory.unbound) >= inventory.missing and not inventory.bindable:
-            self._wait(notes, PoolProblem(PlacedReason.SCHEDULING_GATED, "admission gave its Pods a scheduling gate"))
+        if obstacle := self._find_obstacle(template, inventory):
+            self._wait(notes, obstacle)
             return
-        if obstacle := self._state.networks.prepare(pool.metadata.namespace, template.network):
-            reason = PoolReason.FILLING if obstacle.is_brief else obstacle.reason
-            self._wait(notes, PoolProblem(reason, obstacle.message))
-            return
-        if self._preemption.must_wait(pool):
-            self._wait(notes, _GIVING_WAY)
+        if not notes.brake.allowance:
+            self._wait(notes, engage_brake(self._state, pool, notes.brake))
             return
         failed_choice = self._place(template, notes, inventory)
         if failed_choice is not None:
@@ -92,11 +90,26 @@ class Refill:
                 await ask_for_nodes(self._state, template, notes, inventory)
         await self.send(pool.uid, notes)
 
+    def _find_obstacle(self, template: Template, inventory: Inventory) -> PoolProblem | None:
+        pool = template.pool
+        if len(inventory.unbound) >= inventory.missing and not inventory.bindable:
+            return PoolProblem(PlacedReason.SCHEDULING_GATED, "admission gave its Pods a scheduling gate")
+        if obstacle := self._state.networks.prepare(pool.metadata.namespace, template.network):
+            reason = PoolReason.FILLING if obstacle.is_brief else obstacle.reason
+            return PoolProblem(reason, obstacle.message)
+        return _GIVING_WAY if self._preemption.must_wait(pool) else None
+
     async def send(self, uid: str, notes: PoolNotes) -> None:
         """Send the pool's creates and bindings. Those that get no response are kept for a retry."""
-        results = await asyncio.gather(*(self._send(uid, notes, create) for create in notes.creates))
+        sends = [self._send(uid, notes, create) for create in notes.creates]
+        results = await asyncio.gather(*sends, return_exceptions=True)  # None may still run when the pool retries.
         notes.creates = [create for create in notes.creates if create.open_request is not None]
-        errors = [error for error in results if error is not None]
+        errors = []
+        for result in results:
+            if isinstance(result, SandberthError):
+                errors.append(result)
+            elif result is not None:
+                raise result
         if not errors:
             notes.backoff.rejections = 0
         elif "violates PodSecurity" in str(errors[0]) and notes.non_root_until_s <= self._state.now_s():
@@ -123,7 +136,10 @@ class Refill:
         except (Rejected, Unanswered) as failure:
             self._binder.cancel_unless_in_doubt(create)  # The pool decides again after its backoff.
             return failure.error
-        if pod is None or pod.unbound is not None:
+        if pod is None:
+            return None
+        notes.brake.put_on_probation(pod.uid, self._state.fleet.by_name(pod.node_name))
+        if pod.unbound is not None:
             return None
         if not pod.node_name and not pod.deleting:
             # It has no node, yet does not wait for the operator's binding, so admission gave it another scheduler.
@@ -143,7 +159,7 @@ class Refill:
         is_busy = self._state.api.creates.in_flight > 0 or claims.is_claiming(now_s)
         if notes.backoff.rejections or (is_busy and not is_low):
             return 1
-        return min(inventory.missing, _MAX_CONCURRENT_CREATES)
+        return min(inventory.missing, notes.brake.allowance, _MAX_CONCURRENT_CREATES)
 
     def _place(self, template: Template, notes: PoolNotes, inventory: Inventory) -> NodeChoice | None:
         """Reserve nodes for some Pods, the unbound ones first. Return the failed choice if there is no node for any."""
@@ -167,12 +183,7 @@ class Refill:
         to_create = [None] * max(0, create_count)  # None stands for a Pod that does not exist yet.
 
         for pod in (*to_bind, *to_create):
-            if pod is not None:
-                slot = slot_of(pod)
-                pod_requirements = as_admitted(requirements, pod)
-            else:
-                slot = template.next_slot(state, notes)
-                pod_requirements = requirements
+            pod_requirements = requirements if pod is None else _at_any_ratio(requirements, pod)
             throttled = self._throttled_nodes(starting_by_node, pod_requirements)
             request, choice = self._choose_node(pod_requirements, excluded=unusable | throttled)
             if choice.chosen is None:
@@ -181,13 +192,23 @@ class Refill:
                 return choice
 
             node = choice.chosen.node
-            image_presence = reserve(request, template.pool.attempt_id(slot), node)
+            api_request = self._build_api_request(template, notes, node, self._keep_or_discard(template, pod, node))
+            image_presence = reserve(request, api_request.attempt_id, node)
             state.metrics.count_image(image_presence)
-            notes.last_slot = max(slot, notes.last_slot)
+            notes.last_slot = max(api_request.number, notes.last_slot)
             starting_by_node[node.facts.uid] += 1
-            api_request = self._build_api_request(template, notes, node, slot, pod)
             notes.creates.append(Attempts(state.now_s(), api_request))
         return None
+
+    def _keep_or_discard(self, template: Template, unbound: PodFacts | None, node: Node) -> PodFacts | None:
+        """Return an unbound Pod if it may be bound to this node, and otherwise discard it.
+
+        On a node with an overcommit ratio of its own it would be outdated at once, so a new Pod takes its place.
+        """
+        if unbound is not None and needs_another_request(self._state, unbound, template.requirements, node):
+            self._state.warm.discard(unbound.uid)
+            return None
+        return unbound
 
     def _choose_node(self, requirements: Requirements, excluded: set[str]) -> tuple[Request, NodeChoice]:
         """Choose a node whose room no waiting Sandbox or Pod needs. Also return the request, for the reservation."""
@@ -233,16 +254,16 @@ class Refill:
             if node.facts.labels.get(ARCHITECTURE_LABEL) not in launcher.ARCHITECTURES
         }
 
-    def _build_api_request(
-        self, template: Template, notes: PoolNotes, node: Node, slot: int, pod: PodFacts | None
-    ) -> OpenRequest:
+    def _build_api_request(self, template: Template, notes: PoolNotes, node: Node, pod: PodFacts | None) -> OpenRequest:
         """Return the request that binds an unbound Pod to the node, or creates one there if `pod` is None."""
         state = self._state
         if pod is None:
+            slot = template.next_slot(state, notes)
             percent = node.overcommit_percent(state.flags.best_of_k_max_overcommit)
             body = template.build(state, notes, slot, node.facts, percent)
             pod_uid = ""
         else:
+            slot = slot_of(pod)
             body = binding(pod, node.facts)
             pod_uid = pod.uid
         return OpenRequest(slot, template.pool.attempt_id(slot), node.facts.name, body, binds_pod_uid=pod_uid)
@@ -280,3 +301,13 @@ class Refill:
             notes.backoff.problem = PoolProblem(rejection_reason(error), error.message)
         else:
             notes.backoff.problem = PoolProblem(PlacedReason.CREATE_UNANSWERED, str(error))
+
+
+def _at_any_ratio(requirements: Requirements, unbound: PodFacts) -> Requirements:
+    """Return what an unbound Pod needs, or on a node with another overcommit ratio, the Pod that replaces it."""
+    admitted = as_admitted(requirements, unbound)
+    if unbound.overcommit_percent is None:
+        return admitted
+    divided = replace(admitted, divides_cpu=True)
+    added_by_admission = unbound.requests.cpu_millicores - divided.cpu_request_at(unbound.overcommit_percent)
+    return replace(divided, overhead_cpu=divided.overhead_cpu + added_by_admission)

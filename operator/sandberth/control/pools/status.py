@@ -4,6 +4,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool
 from sandberth.control.pools.inventory import Inventory, problem_of
 from sandberth.control.pools.notes import PoolNotes, PoolProblem
+from sandberth.control.pools.probation import churning_problem
 from sandberth.kube import names
 from sandberth.kube.names import PoolReason
 from sandberth.kube.resources.objects import next_condition, utc
@@ -65,12 +66,14 @@ async def write_status(
     return None
 
 
-def _summary(notes: PoolNotes, inventory: Inventory) -> PoolProblem:
+def _summary(notes: PoolNotes, inventory: Inventory) -> PoolProblem:  # noqa: PLR0911 - One for each reason.
     problem = notes.backoff.problem
     if problem is not None and problem.reason == PoolReason.INVALID_TEMPLATE:
         return problem
     if len(inventory.ready) >= inventory.wanted:
         return PoolProblem(PoolReason.FULL, "")
+    if notes.brake.is_engaged:
+        return churning_problem(notes.brake)
     failure = _first_start_problem(inventory) or notes.backoff.pod_failure
     if failure:
         return PoolProblem(PoolReason.PODS_FAILING, failure)

@@ -7,18 +7,21 @@ changed that. A Pod without them comes from an earlier release, and stays.
 from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.autoscalers import active_ceilings, needs_full_node_term
 from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
 from sandberth.kube.resources.pods import PodFacts
 
 
 def has_outdated_flags(state: State, pod: PodFacts, requirements: Requirements) -> bool:
-    return _has_outdated_request(state, pod, requirements) or _has_outdated_term(state, pod, requirements)
+    node = state.fleet.by_name(pod.node_name)
+    return needs_another_request(state, pod, requirements, node) or _has_outdated_term(state, pod, requirements)
 
 
-def _has_outdated_request(state: State, pod: PodFacts, requirements: Requirements) -> bool:
+def needs_another_request(state: State, pod: PodFacts, requirements: Requirements, node: Node | None) -> bool:
+    """Return whether a Pod's CPU request differs from that of a new one on this node, or without a node."""
     if pod.overcommit_percent is None:
         return False
     percent = state.flags.best_of_k_max_overcommit
-    if (node := state.fleet.by_name(pod.node_name)) is not None:
+    if node is not None:
         percent = node.overcommit_percent(percent)
     return requirements.cpu_request_at(pod.overcommit_percent) != requirements.cpu_request_at(percent)
 
