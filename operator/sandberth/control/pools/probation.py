@@ -42,9 +42,9 @@ def find_suspects(state: State, pool: SandboxPool, notes: PoolNotes, inventory: 
 def _has_passed(state: State, notes: PoolNotes, ready_pod: PodFacts) -> bool:
     if ready_pod.node_name not in notes.at_ceiling_since_s:
         return state.now_s() - notes.ready_s[ready_pod.uid] >= _PROBATION_SECONDS
-    # Sandboxes fill nodes to their ceilings all the time, and a pool is right to move on.
+    # New Sandboxes fill nodes to their ceilings all the time, and a pool is right to move on.
     node = state.fleet.by_name(ready_pod.node_name)
-    return node is not None and node.account.sandboxes > 0
+    return node is not None and any(pod.is_sandbox and not pod.is_steady for pod in node.usage.pods.values())
 
 
 def engage_brake(state: State, pool: SandboxPool, brake: Brake) -> PoolProblem:

@@ -64,8 +64,8 @@ class ExcludedNodes:
     _kubelet_rejections: int = 0
     _failed_bindings: int = 0
     _has_lacked_address: bool = False
-    _first_failed_s: float = 0.0  # These two have a meaning only after a failed start.
-    _last_failed_s: float = 0.0
+    _first_failed_s: float = 0.0  # It has a meaning only after a failed start.
+    _repeated_for_seconds: float = 0.0  # From then until the last repeated failure.
     # The architectures that the Sandbox's image lacks, each with the fingerprint of the spec that named the image.
     _missing_architectures: tuple[tuple[str, int], ...] = ()
 
@@ -75,8 +75,8 @@ class ExcludedNodes:
         return any(each.is_for_failed_binding for each in self._by_uid.values())
 
     def used_tries(self, start_deadline_seconds: float) -> int:
-        """Return how many failed starts count. Repeats on a node are free until the deadline after the first."""
-        if self._last_failed_s - self._first_failed_s > start_deadline_seconds:
+        """Return how many failed starts count. Repeats on a node are free, unless they outlast the deadline."""
+        if self._repeated_for_seconds > start_deadline_seconds:
             return self.failed_starts
         return self.failed_starts - self.repeated_failures
 
@@ -115,10 +115,10 @@ class ExcludedNodes:
     def _count_try(self, node: Node | None, now_s: float) -> None:
         if not self.failed_starts:
             self._first_failed_s = now_s
-        self._last_failed_s = now_s
         self.failed_starts += 1
         if node is not None and node.facts.uid in self.failed_nodes:
             self.repeated_failures += 1
+            self._repeated_for_seconds = now_s - self._first_failed_s
         self._remember_failed(node)
 
     def _remember_failed(self, node: Node | None) -> None:
@@ -171,6 +171,7 @@ class ExcludedNodes:
         self._has_lacked_address = False
         self.failed_starts = 0
         self.repeated_failures = 0
+        self._repeated_for_seconds = 0.0
         self._kubelet_rejections = 0
         self._failed_bindings = 0
         self.rounds = 0

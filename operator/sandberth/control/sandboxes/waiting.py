@@ -12,7 +12,8 @@ from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.quota import QuotaQueues
-from sandberth.control.queue.unschedulable import Head, Label, NodeQueue, Place, Ticket
+from sandberth.control.queue.turns import OpenTurns
+from sandberth.control.queue.unschedulable import Head, Label, NodeQueue, Ticket
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.notes import NotesBySandbox
 from sandberth.control.sandboxes.work import Work
@@ -37,9 +38,6 @@ from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.podrequests import PodSpecError
 
 SAFETY_NET_PAUSE_SECONDS = 240.0  # This leaves a minute for the sweep, so that retries are at most five minutes apart.
-# A Sandbox whose turn has come keeps it through this many failures in a row. Their pauses add up to about eight
-# seconds, which outlasts an election in etcd.
-_MAX_FAILURES_IN_TURN = 5
 _WARM_POD_TICKET = Ticket(created_s=inf, first_version=0, uid="", namespace="")  # It comes after every Sandbox.
 _KeepingRule = Callable[[Waiter, Node, list[Waiter], Parameters, float], bool]
 
@@ -68,7 +66,7 @@ class Waits:
         self._notes = notes
         self._queue = queue
         self._errors: dict[str, _Errors] = {}  # Each Sandbox's failed reconciles.
-        self._former_places: dict[str, Place[Group]] = {}  # Of those that have got room, but no Pod yet.
+        self._turns: OpenTurns[Group] = OpenTurns()
         self._kept = KeptRoom(state.fleet)
         self.priorities = Priorities(state)
         self.for_node: NodeQueue[Group] = NodeQueue(
@@ -95,18 +93,25 @@ class Waits:
         """Take a Sandbox out of the queue, because it has got room or a warm Pod."""
         if self.for_node.was_overlooked(work.uid):
             self._state.metrics.safety_net_placements.inc()
-        self._former_places[work.uid] = self.for_node.place_of(work.ticket, group_of(requirements, excluded))
+        self._turns.open(self.for_node.place_of(work.ticket, group_of(requirements, excluded)))
         self.for_node.remove_placed(work.ticket)
 
     def undo_turn(self, uid: str) -> None:
         """Give a Sandbox its place back, and its namespace the turn, if a failed write has left it without a Pod."""
-        place = self._former_places.get(uid)
-        if place is not None and uid not in self.for_node:
+        if uid not in self._turns or uid in self.for_node:
+            return
+        now_s = self._state.now_s()
+        self._turns.count_failure(uid, now_s)
+        if (place := self._turns.place_at(uid, now_s)) is not None:
             self.for_node.put_back(place)
 
+    def complete_turn(self, uid: str) -> None:
+        """Make a turn final, because the Sandbox has got a Pod with it."""
+        self._turns.count_success(uid)
+
     def end_turn(self, uid: str) -> None:
-        """Make a turn final, because the Sandbox has got a Pod with it, or waits for another reason."""
-        self._former_places.pop(uid, None)
+        """Make a turn final, although the Sandbox has got no Pod with it."""
+        self._turns.close(uid)
 
     async def restore(self, waiting: Iterable[Work]) -> None:
         """Give the Sandboxes that waited under an earlier leader their places back, before any of them is tried."""
@@ -354,16 +359,15 @@ class Waits:
         pause = pause_after(error, count, self._state.rng)
         self._errors[uid] = _Errors(count, self._state.now_s() + pause)
         # A Sandbox whose reconciles keep failing stops waiting for nodes and quota, so that it blocks no others.
-        if count > self._max_failures(uid, failure_of(error)):
+        if not self._keeps_waiting(uid, failure_of(error)):
             self.forget(uid)
         return pause
 
-    def _max_failures(self, uid: str, failure: Failure) -> float:
-        if failure is Failure.CONFLICT:
-            return inf  # Keep-alive renewals cause conflicts.
-        if uid in self._former_places and failure is not Failure.REJECTED:
-            return _MAX_FAILURES_IN_TURN
-        return 1
+    def _keeps_waiting(self, uid: str, failure: Failure) -> bool:
+        errors = self._errors[uid]
+        if uid in self._turns and failure is not Failure.REJECTED:
+            return self._turns.place_at(uid, errors.retry_at_s) is not None
+        return errors.in_a_row == 1 or failure is Failure.CONFLICT  # Keep-alive renewals cause conflicts.
 
     def forget_errors(self, uid: str) -> None:
         """Reset the backoff for a Sandbox's failed reconciles."""

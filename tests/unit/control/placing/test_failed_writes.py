@@ -39,7 +39,7 @@ async def queue_up(cluster, rival):
     [
         ("put_sandbox_status", [NO_LEADER]),
         ("put_sandbox_status", [NO_LEADER] * 4),
-        ("put_sandbox_status", [CONFLICT] * 7),
+        ("put_sandbox_status", [CONFLICT] * 5),
         ("create_pod", [THROTTLED] * 2),
     ],
     ids=["one error", "four errors", "conflicts", "throttled"],
@@ -70,6 +70,28 @@ async def test_waiter_whose_writes_keep_failing_backs_off_and_lets_the_next_one_
 
         assert cluster.running() == {"second"}
         assert len(errors) - len(left) <= max_writes
+
+
+@pytest.mark.parametrize(
+    ("write", "error"),
+    [("put_sandbox_status", NO_LEADER), ("put_sandbox_status", CONFLICT), ("create_pod", THROTTLED)],
+    ids=["errors", "conflicts", "throttled"],
+)
+@in_virtual_time
+async def test_namespace_whose_writes_all_fail_delays_another_only_once(write, error):
+    async with virtual_cluster() as cluster:
+        await queue_up(cluster, "by turn")
+        names = [f"more-{number}" for number in range(10)]
+        for name in names:
+            cluster.submit("team", name, WHOLE_NODE)
+        await asyncio.sleep(5)
+
+        for name in ["first", *names]:
+            cluster.flaky_writes.fail_next(write, name, [error] * 100)
+        cluster.delete("ops", "resident")
+        await asyncio.sleep(20)
+
+        assert cluster.running() == {"second"}
 
 
 @in_virtual_time

@@ -40,6 +40,9 @@ async def test_pool_whose_rules_disagree_slows_down_says_why_and_recovers(object
     async with virtual_cluster() as cluster:
         for name in nodes:
             cluster.add_node(name)
+            cluster.submit("ops", f"session-{name}", a_spec() | {"placement": {"preferredNode": name}})
+        await asyncio.sleep(100)
+        cluster.api.pods_created = 0
 
         with disagreement(objection):
             cluster.add_pool("team", SPEC, ready=4)

@@ -539,6 +539,26 @@ async def test_repeats_beside_a_full_node_end_after_the_start_deadline(failure, 
     assert cluster.status()["phase"] == "Failed"
 
 
+async def test_early_repeat_stays_free_after_a_long_wait_for_capacity():
+    cluster = Cluster("abc")
+    for name in "bc":
+        await cluster.start(name, placement={"preferredNode": name})
+    await cluster.start()
+    await cluster.report(exits("StartError"))
+    cluster.now_s += 61
+    await cluster.settle()
+    await cluster.report(exits("StartError"))
+    cluster.state.fleet.set_settings("uid-of-a", NodeSettings(unschedulable=True))
+    cluster.now_s += 700
+    for name in "bc":
+        cluster.remove_pod(name)
+    await cluster.settle()
+
+    await cluster.report(exits("StartError"))
+
+    assert sorted(cluster.nodes_tried()[2:]) == ["a", "a", "b", "c"]
+
+
 async def test_sandbox_that_its_only_node_rejects_fails_after_three_pods():
     cluster = Cluster("a")
     await cluster.start()

@@ -18,7 +18,7 @@ _FIXES: dict[str, str] = {
     _UNSEEN: "see the findings about the operator, its version and its permissions",
     PoolReason.GIVING_WAY: "add a node or quota, or lower spec.ready",
     PoolReason.PODS_FAILING: "check the image and the command in spec.template",
-    PoolReason.CHURNING: "let spec.template reserve what its Pods use; if it does, report this as a bug",
+    PoolReason.CHURNING: "let spec.template and other Pods reserve what they use; if they do, report this as a bug",
     PlacedReason.NO_ELIGIBLE_NODE: "add a node that suits spec.template, or lower spec.ready",
     PlacedReason.QUOTA_EXCEEDED: "raise the namespace's ResourceQuota, or lower spec.ready",
     PlacedReason.REFUSED_BY_POLICY: "correct spec.template, or repair the policy or webhook that the message names",
