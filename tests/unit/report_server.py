@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
+from sandberth.control.sandboxes.mergepatch import patched
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.paths import JSON_PATCH, MERGE_PATCH
 from sandberth.reporter.capacity import Capacity
@@ -62,7 +63,8 @@ class ReportServer:
             held = {"/metadata/uid": self.uid, "/status/report/epoch": (self.report or {}).get("epoch")}
             if any(held[item["path"]] != item["value"] for item in body if item["op"] == "test"):
                 raise ApiError(422, "Invalid", "the server rejected our request due to an error in our request")
-        self.report = {key: value for key, value in report.items() if value is not None}
+        merged_into = self.report if content_type == MERGE_PATCH else None
+        self.report = patched(merged_into or {}, report)
         self.version += 1
         self.accepted.append((report["epoch"], report["sequence"]))
         if self.after:

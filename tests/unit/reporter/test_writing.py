@@ -5,9 +5,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from sandberth.control.cache.accounting import report_of
+from sandberth.core.resources import ZERO, Resources
 from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.resources.nodecapacity import StoredReport
 from sandberth.reporter.capacity import Capacity, decode_capacity
+from sandberth.reporter.snapshot import report_body, take_snapshot
 from sandberth.reporter.writing import WriteOutcome, Writer
+from tests.unit.pods import a_pod
 from tests.unit.report_server import ReportServer
 
 
@@ -46,6 +51,24 @@ async def test_first_report_of_a_new_reporter_clears_nodecapacity_fields_left_by
 
     assert sent[0]["status"]["report"]["used"] is None
     assert server.report == {"epoch": 5, "sequence": 1}
+
+
+async def test_samples_that_a_first_report_inherits_count_only_for_the_sandboxes_that_it_lists():
+    def report_with(*attempt_ids):
+        pods = [a_pod(name=each, uid=each, attempt_id=each) for each in attempt_ids]
+        samples = dict.fromkeys(attempt_ids, 100)
+        body = report_body(take_snapshot(pods), "node-uid", ZERO, Resources(1000, 1000), interval_seconds=20)
+        return (body | {"sandboxCpu": samples, "sandboxMemory": samples}).copy
+
+    server = ReportServer()
+    await Writer(server).write(server.capacity(), report_with("ended.1", "running.1"))
+
+    await Writer(server).write(server.capacity(), report_with("running.1"))
+
+    assert set(server.report["sandboxMemory"]) == {"ended.1", "running.1"}
+    counted = report_of("history", StoredReport.model_validate(server.report))
+    assert counted.sandbox_memory == {"running.1": 100}
+    assert counted.sandbox_cpu == {"running.1": 100}
 
 
 async def test_report_write_is_retried_if_the_cached_nodecapacity_is_stale() -> None:

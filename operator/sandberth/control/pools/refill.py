@@ -20,6 +20,7 @@ from sandberth.control.scheduling.podflags import needs_another_request
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, Rejection
 from sandberth.core.placement.bestofk import choose, reserve
+from sandberth.core.placement.ceilings import AT_A_CEILING
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
@@ -273,9 +274,20 @@ class Refill:
             return _GIVING_WAY
         state = self._state
         message = no_node_message(choice, state.fleet, template.requirements, state.flags.parameters, state.now_s())
+        if self._waits_for_usage_reports(template.pool, choice):
+            message += "; on a node that reports no usage, its Pods keep counting with that much: check the reporter"
         if template.pool.spec.on_claim and Rejection.EXCLUDED in choice.rejected:
             message += f"; start: OnClaim needs a node with {' or '.join(launcher.ARCHITECTURES)}"
         return PoolProblem(PlacedReason.NO_ELIGIBLE_NODE, message)
+
+    def _waits_for_usage_reports(self, pool: SandboxPool, choice: NodeChoice) -> bool:
+        """Return whether a ceiling blocks the pool while some of its Pods stay new for lack of a measurement."""
+        if AT_A_CEILING.isdisjoint(choice.rejected):
+            return False
+        state = self._state
+        node_names = {pod.node_name for pod in state.warm.by_pool.get(pool.uid, {}).values()}
+        usages = (node.usage for node in state.fleet.by_names(node_names))
+        return any(usage.new_warm_pods and not usage.is_fresh(state.now_s()) for usage in usages)
 
     async def _ensure_launcher(self, pool: SandboxPool, notes: PoolNotes) -> None:
         if self._state.now_s() - notes.launcher_checked_s < _LAUNCHER_CHECK_SECONDS:
