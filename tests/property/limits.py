@@ -26,6 +26,10 @@ def totals_hide_foreign_memory(world):
     return world.reports_only_totals and any(node.foreign_memory and not node.is_declared for node in world.nodes)
 
 
+def totals_dilute_a_short_history(world):
+    return world.reports_only_totals and bool(world.restarts) and any(job.name == "wave-0" for job in world.jobs)
+
+
 def node_is_held_in_vain(world):
     names = {job.name for job in world.jobs}
     return {"stream-0", "blocked-for-ever"} <= names
@@ -82,6 +86,14 @@ def burst_on_a_loaded_node():
     kind = Kind(limit=8, uses=3, ramp=30)
     world = World(ONE_NODE, [teacher(kind), *batch(kind, 6, at=180, life=60)], reports_only_totals=True)
     return world, replace(world, nodes=[*ONE_NODE, Node("loaded", memory=4, foreign_memory=2.8, at=150)])
+
+
+def restart_during_a_wave():
+    """The resident's usage is divided among those that have not grown yet, and the new leader knows little else."""
+    kind = Kind(limit=8, uses=4, ramp=55)
+    jobs = [Job("resident", kind, at=0), *batch(kind, 6, at=400, life=100, name="wave")]
+    world = World(ONE_NODE, jobs, reports_only_totals=True)
+    return world, replace(world, restarts=[422])
 
 
 def late_cpu_ceiling():

@@ -32,6 +32,22 @@ async def add_warm_unbound_and_running_pods(cluster):
     assert len(pod_uids(cluster)) == 5
 
 
+@in_virtual_time
+async def test_unbound_pod_keeps_the_request_of_the_flag_on_a_node_with_a_higher_ratio():
+    async with virtual_cluster(settings=AUTOSCALING, best_of_k_max_overcommit=100) as cluster:
+        cluster.submit("team", "box", a_spec("2"))
+        await asyncio.sleep(20)
+        for name, other_cpu in (("tight", "6500m"), ("roomy", "6")):
+            assert cluster.running() == set()
+            cluster.set_node_settings(name, overcommitPercent=200)
+            cluster.add_other_pod(name, cpu=other_cpu)
+            cluster.add_node(name, cpu="8")
+            await asyncio.sleep(20)
+
+        assert cluster.running() == {"box"}
+        assert cluster.api.pods_created == 1
+
+
 @pytest.mark.parametrize(
     ("flags", "replaced"),
     [
