@@ -4,6 +4,7 @@ import asyncio
 
 from sandberth.control.settings import Settings
 from sandberth.core.resources import Resources
+from sandberth.kube.api.paths import pool_path
 from tests.support.builders import GIB
 from tests.support.virtualcluster import MISSING_COMMAND, MISSING_IMAGE, PRIORITIES, a_spec
 
@@ -52,6 +53,8 @@ class History:
         self._specs.append(a_spec(*rng.choice(SIZES_WITH_A_LIMIT)) | {"command": ["work"]})
         self._pool_specs = {}  # By namespace.
         self._submitted = 0
+        self._claimed_uids = set()
+        self._is_playing = True
         self._cluster = None
 
     async def play(self, cluster):
@@ -59,6 +62,7 @@ class History:
         self._cluster = cluster
         cluster.api.grace_seconds = rng.choice([0, 2, 30])
         cluster.flaky_writes.rate = rng.choice([0, 0.1, 0.4])
+        cluster.api.watchers.append(self._watch_claims)
         self._add_node("first", cpu="8", memory="16Gi")
         for namespace in self._namespaces:
             await self._set_up(namespace)
@@ -116,24 +120,49 @@ class History:
         self._submitted += 1
         kind = "typo" if spec.get("image") == MISSING_IMAGE or spec.get("command") == MISSING_COMMAND else "box"
         name = f"{kind}-{self._submitted}"
-        self._cluster.submit(namespace, name, spec | {"recovery": "Recreate"})
+        self._cluster.submit(namespace, name, spec | {"recovery": self._rng.choice(["Recreate", "Never"])})
         return name
 
-    async def _disturb(self, step):
+    def _watch_claims(self, path, body, deleted):
+        """Let something happen to the pool just before or after a hand-over, whose response may be lost too."""
+        placement = body.get("status", {}).get("placement", {})
+        pod_uid = placement.get("podUID")
+        if "/sandboxes/" not in path or deleted or pod_uid is None or pod_uid in self._claimed_uids:
+            return
+        self._claimed_uids.add(pod_uid)
+        if self._is_playing and self._rng.random() < 0.2:
+            delay_seconds = self._rng.choice([0, 0.01, 0.03, 0.3])
+            asyncio.get_running_loop().call_later(delay_seconds, self._disturb_pool, body["metadata"]["namespace"])
+
+    def _disturb_pool(self, namespace):
         rng = self._rng
         cluster = self._cluster
-        sandboxes = list(cluster.leader.state.stores.sandboxes)
+        pool = cluster.api.objects.get(pool_path(namespace, "pool"))
+        if pool is None:
+            self._add_pool(namespace, self._pool_specs[namespace])
+            return
+        if "deletionTimestamp" in pool["metadata"]:
+            return
+        match rng.choice(["delete", "delete", "evict", "evict", "renew", "scale", "edit"]):
+            case "delete":
+                cluster.delete_pool(namespace, rng.choice(["background", "foreground", "orphan"]))
+            case "evict":
+                for pod in list(cluster.api.pods.values()):
+                    if pod.namespace == namespace and pod.warm and pod.bound:
+                        cluster.evict(pod)
+            case "renew":
+                cluster.renew_pool(namespace)
+            case "scale":
+                cluster.edit_pool(namespace, ready=rng.choice([0, 2, 8]))
+            case "edit":
+                self._pool_specs[namespace] = rng.choice(self._specs)
+                cluster.edit_pool(namespace, start="AtOnce", template={"spec": self._pool_specs[namespace]})
+
+    def _disturb_nodes(self, event, step):
+        rng = self._rng
+        cluster = self._cluster
         nodes = list(cluster.reporters)
-        often = ["end"] * 5 + ["peak", "claims"] * 2
-        rarely = ["new node", "lost node", "node settings", "cordon", "quota", "usage", "flag", "typo"]
-        match rng.choice(often + rarely):
-            case "end" if sandboxes:
-                seen = rng.choice(sandboxes)
-                cluster.delete(seen.namespace, seen.name)
-            case "peak":
-                cluster.background[rng.choice(nodes)] = Resources(rng.choice([0, 6000]), rng.choice([0, 4, 12]) * GIB)
-            case "claims" if self._pool_specs:
-                await self._claim_while_the_pool_refills()
+        match event:
             case "new node" if len(nodes) < 3:
                 self._add_node(f"node-{step}", cpu=rng.choice(["2", "8"]), memory=rng.choice(["8Gi", "16Gi"]))
             case "lost node" if len(nodes) > 1:
@@ -142,6 +171,26 @@ class History:
                 cluster.set_node_settings(rng.choice(nodes), **rng.choice(NODE_SETTINGS))
             case "cordon":
                 cluster.cordon(rng.choice(nodes), is_cordoned=rng.random() < 0.3)
+
+    async def _disturb(self, step):
+        rng = self._rng
+        cluster = self._cluster
+        sandboxes = list(cluster.leader.state.stores.sandboxes)
+        nodes = list(cluster.reporters)
+        often = ["end"] * 5 + ["peak", "claims"] * 2
+        rarely = ["new node", "lost node", "node settings", "cordon", "quota", "usage", "flag", "typo", "pool"]
+        match rng.choice(often + rarely):
+            case "end" if sandboxes:
+                seen = rng.choice(sandboxes)
+                cluster.delete(seen.namespace, seen.name)
+            case "peak":
+                cluster.background[rng.choice(nodes)] = Resources(rng.choice([0, 6000]), rng.choice([0, 4, 12]) * GIB)
+            case "claims" if self._pool_specs:
+                await self._claim_while_the_pool_refills()
+            case "pool" if self._pool_specs:
+                self._disturb_pool(rng.choice(list(self._pool_specs)))
+            case "new node" | "lost node" | "node settings" | "cordon" as event:
+                self._disturb_nodes(event, step)
             case "quota" if cluster.api.quotas:
                 cluster.api.quotas[rng.choice(list(cluster.api.quotas))] += 2
             case "usage":
@@ -165,6 +214,7 @@ class History:
         """Leave the cluster busy, or to its pools. Foreign load stays, ends, or takes most of each node."""
         rng = self._rng
         cluster = self._cluster
+        self._is_playing = False
         cluster.flaky_writes.rate = 0
         if rng.random() < 0.4:
             for seen in cluster.leader.state.stores.sandboxes:

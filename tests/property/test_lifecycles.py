@@ -22,7 +22,10 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
+from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import pod_path
+from sandberth.kube.resources.poddecoding import convert_pod
 from tests.property import kubelet
 from tests.support.builders import a_fleet, a_node
 from tests.support.claims import SPEC, PoolHarness
@@ -70,6 +73,9 @@ class Lifecycle(RuleBasedStateMachine):
         self.write_error = None
         self.has_ended = False
         self.unrecorded_changes = 0
+        self.late_events = []  # About the warm Pod, each with whether it is a deletion.
+        self.lacks_proof = False  # Of how the warm Pod has ended.
+        self.hand_over_fault = None
 
     def teardown(self):
         with closing(self.loop):
@@ -78,20 +84,23 @@ class Lifecycle(RuleBasedStateMachine):
                 self.settle()
 
     @initialize(
-        kind=st.sampled_from(list(SPECS)),
+        kind=st.sampled_from([*SPECS, "warm"]),
         recovery=st.sampled_from(["Never", "Recreate"]),
         error=st.sampled_from([None, BUSY]),
         loses_create=st.booleans(),
         runs=st.booleans(),
         sidecar_code=st.sampled_from([None, None, 0, 143]),
+        hand_over_fault=st.sampled_from([None, "lost", "lost, and the Pod is deleted"]),
     )
-    def apply(self, kind, recovery, error, *, loses_create, runs, sidecar_code=None):
+    def apply(self, kind, recovery, error, *, loses_create, runs, sidecar_code=None, hand_over_fault=None):
+        self.hand_over_fault = hand_over_fault
         self.kind = kind
         self.recovery = recovery
         self.write_error = error
         self.has_sidecar = sidecar_code is not None and kind != "warm"
         self.sidecar_code = sidecar_code
         self.leader = PoolHarness("OnClaim") if kind == "warm" else Harness(a_fleet(*NODES))
+        self.warm_path = pod_path("team", self.leader.warm if kind == "warm" else "none")
         self.leader.state.rng.seed(0)
         self.api = self.leader.api
         self.api.refusals = [LOST_RESPONSE] * loses_create
@@ -124,6 +133,22 @@ class Lifecycle(RuleBasedStateMachine):
             if self.has_sidecar:
                 pod["spec"]["containers"].append({"name": "proxy", "image": "a"})
 
+        async def patch_pod(pod, patch):
+            patched = await self.first_leader.patch_pod(pod, patch)
+            if "ownerReferences" not in patch["metadata"] or self.hand_over_fault is None:
+                return patched
+            if self.hand_over_fault != "lost":
+                self.judge()
+                self.late_events.append((patched, False))
+                self.remove_warm_pod()
+            raise LOST_RESPONSE
+
+        async def delete_warm_pod(pod):
+            return await delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version)
+
+        self.first_leader = self.leader
+        self.api.patch_pod = patch_pod
+        self.api.delete_warm_pod = delete_warm_pod
         self.api.put_sandbox_status = put_status
         self.api.delete_pod = delete_pod
         self.api.admit = admit
@@ -186,6 +211,8 @@ class Lifecycle(RuleBasedStateMachine):
 
     @rule(times=st.integers(1, 4), seconds=st.sampled_from([1, 700]))
     def reconcile(self, times, seconds):
+        if seconds > 1:
+            self.catch_up()
         self.leader.now_s += seconds
         for _ in range(times):
             self.loop.run_until_complete(self.leader.step(UID))
@@ -209,16 +236,72 @@ class Lifecycle(RuleBasedStateMachine):
 
     @rule()
     def change_leader(self):
+        self.catch_up()
         self.leader = self.standby
         self.failed_starts = 0
         self.start_standby()
         self.unrecorded_changes += 1
         self.life.is_excused |= self.unrecorded_changes > 1
+        self.lacks_proof |= self.unrecorded_changes > 1
 
     @rule()
     def suspend_or_resume(self):
         self.leader.edit(suspended=not self.leader.sandbox()["spec"].get("suspended"))
         self.deliver()
+
+    # --- the pool ---
+
+    def has_warm_pod(self):
+        pod = self.api.objects.get(self.warm_path)
+        return pod is not None and names.WARM_LABEL in pod["metadata"]["labels"]
+
+    def remove_warm_pod(self):
+        pod = self.api.objects.pop(self.warm_path)
+        pod["metadata"]["resourceVersion"] = self.api.next_version()
+        self.late_events.append((pod, True))
+
+    @precondition(has_warm_pod)
+    @rule(how=st.sampled_from(["remove", "delete", "orphan", "evict", "fail", "touch"]), is_seen=st.booleans())
+    def disturb_warm_pod(self, how, is_seen):
+        """Deleting, editing or scaling its pool, or draining its node, reaches a claim in one of these ways."""
+        pod = self.api.objects[self.warm_path]
+        match how:
+            case "delete":
+                pod["metadata"] |= kubelet.deletion()
+            case "orphan":
+                pod["metadata"].pop("ownerReferences", None)
+            case "evict":
+                pod["status"]["conditions"] = kubelet.disrupted("EvictionByEvictionAPI")
+            case "fail":
+                pod["status"] = kubelet.status("Failed", kubelet.exited(137))
+        pod["metadata"]["resourceVersion"] = self.api.next_version()
+        self.late_events.append((copy.deepcopy(pod), False))
+        if how == "remove":
+            self.remove_warm_pod()
+        if is_seen:
+            self.catch_up()
+
+    @precondition(lambda self: self.kind == "warm" and self.first_leader.state.warm.pools)
+    @rule()
+    def delete_pool(self):
+        self.first_leader.state.warm.apply_pool(self.first_leader.cached.pool, None)
+
+    @precondition(lambda self: self.late_events)
+    @rule()
+    def catch_up(self):
+        for pod, deleted in self.late_events:
+            for replica in (self.leader, self.standby):
+                replica.deliver_pod_event(pod, deleted=deleted)
+        self.late_events.clear()
+
+    @precondition(lambda self: self.late_events)
+    @rule()
+    def relist(self):
+        self.late_events.clear()
+        self.lacks_proof = True
+        pods = [convert_pod(body) for path, body in self.api.objects.items() if "/pods/" in path]
+        for replica in (self.leader, self.standby):
+            replica.state.stores.pods.replace(pods, int(self.api.next_version()))
 
     # --- the node ---
 
@@ -383,11 +466,14 @@ class Lifecycle(RuleBasedStateMachine):
         for pod in self.pods():
             if pod["metadata"]["uid"] != self.life.uid:
                 self.judge_new_pod(pod)
+        if "PodReady" in reasons:
+            assert self.life.uid, "it is Ready in a Pod that it does not own"
         if status.get("phase") in {"Succeeded", "Failed"} and not self.has_ended:
             self.has_ended = True
             life = self.life
             if not life.is_excused:
                 assert status["phase"] == (life.result or "Failed")
+                assert life.uid or self.lacks_proof, "it was given up although it never had a Pod"
                 assert not life.is_restarting, "it was given up although its container restarts"
                 assert not life.is_cleared, "it was given up although it has not run"
                 assert not (life.main_ran and "StartDeadlineExceeded" in reasons), "the deadline outlived the start"

@@ -6,6 +6,7 @@ audits the cluster. The safety net is off, so that it cannot hide a missed wake-
 
 import asyncio
 import os
+from dataclasses import replace
 from math import inf
 from random import Random
 
@@ -44,14 +45,16 @@ def waiting_requirements(cluster):
     state = cluster.leader.state
     found = {}
     for seen in state.stores.sandboxes:
-        if seen.phase in {"Starting", "Running"}:
-            continue
-        if seen.phase == "Failed" or never_starts(seen.parse().spec):
-            assert seen.name.startswith("typo"), f"{seen.name} has failed"
+        if seen.phase in {"Starting", "Running", "Failed"} or never_starts(seen.parse().spec):
             continue
         assert seen.waiting_reason, f"{seen.name} does not say why it waits"
-        if state.pod_of(seen.uid) is not None or not cluster.api.is_at_quota(seen.namespace):
-            found[seen.uid] = requirements_of(seen.parse().spec, namespace=seen.namespace)
+        requirements = requirements_of(seen.parse().spec, namespace=seen.namespace)
+        if state.pod_of(seen.uid) is not None:
+            # An unbound Pod keeps the request of the flag's ratio, even on a node with a higher one.
+            request = requirements.cpu_request_at(state.flags.best_of_k_max_overcommit)
+            found[seen.uid] = replace(requirements, min_cpu_millicores=request)
+        elif not cluster.api.is_at_quota(seen.namespace):
+            found[seen.uid] = requirements
     return found
 
 
@@ -94,6 +97,19 @@ async def assert_all_that_fit_start(cluster):
     raise AssertionError("a node is still held, although nothing has ended there for an hour")
 
 
+def assert_recovery_is_respected(cluster):
+    """Only a Sandbox with `recovery: Never` may fail, and only after it has had a Pod. It runs at most once."""
+    for path, body in cluster.api.objects.items():
+        if "/sandboxes/" not in path or "/typo-" in path:
+            continue
+        have_run = cluster.ownership.pods[body["metadata"]["uid"]].values()
+        is_never = body["spec"]["recovery"] == "Never"
+        assert not is_never or sum(have_run) <= 1, f"{path} has run twice"
+        if body["status"]["phase"] == "Failed":
+            assert is_never, f"{path} has failed"
+            assert have_run, f"{path} has failed without ever having a Pod"
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @in_virtual_time
@@ -104,3 +120,4 @@ async def test_all_that_fit_start_and_the_cluster_comes_to_rest(seed):
         await asyncio.sleep(SETTLING_SECONDS)
         await assert_all_that_fit_start(cluster)
         await assert_comes_to_rest(cluster)
+        assert_recovery_is_respected(cluster)

@@ -62,6 +62,10 @@ def with_a_pool(rng):
 
     world = _world(rng, nodes, jobs, flags={"best_of_k_cpu_ceiling": rng.choice([0, 0, 100])})
     pool = _pool(rng, kind, ready=rng.choice([2, room, room + 3]), at=rng.choice([135, 195]))
+    if rng.random() < 0.3:
+        during_a_claim = rng.choice(jobs[1:4]).at + rng.uniform(0, 0.1)
+        change = rng.choice(["renew", "scale", "evict", "background", "foreground", "orphan"])
+        pool = replace(pool, changes={during_a_claim: change})
     return world, replace(world, pools=[pool])
 
 

@@ -6,6 +6,7 @@
 2. Each replica's ledger holds exactly the Pods that have not ended.
 3. A Sandbox that can start nowhere has ended, unless no node has room for it.
 4. No controller has raised an unexpected exception.
+5. No Sandbox was ever Ready in a Pod that it did not own.
 
 Timers, such as a start deadline or an estimate's expiry, may first cause a few more changes. So the audit waits for
 five quiet minutes, but neither for ever nor for any number of Pods.
@@ -77,6 +78,7 @@ async def assert_comes_to_rest(cluster):
         await asyncio.sleep(CHECK_SECONDS)
         seconds = now_s() - log.began_s
         assert not any(replica.unexpected_exceptions for replica in cluster.all_replicas), "a controller has raised"
+        assert not cluster.ownership.ready_without_pod, "they were Ready in a Pod that they did not own"
         log.has_underestimated_pool |= _has_underestimated_pool(cluster)
         assert not (braked := list(_needs_of_the_brake(cluster, log))), braked
         assert not (loops := list(_loops(cluster, log, seconds))), loops
@@ -142,7 +144,7 @@ def _recent_changes(cluster, log):
         pool = cluster.leader.state.stores.pools.get(uid)
         max_pods = _regular_creates(cluster, log, pool, QUIET_SECONDS)
         max_writes = MAX_WRITES_PER_POD_CHANGE * pod_changes  # A status may follow the Pods of a pool that goes on.
-        if pool is not None and pool.status.conditions[0].reason == "QuotaExceeded":
+        if pool is not None and any(each.reason == "QuotaExceeded" for each in pool.status.conditions):
             max_writes += QUIET_SECONDS // MIN_POOL_BACKOFF_SECONDS  # It records the name of each rejected Pod.
         if max(counts["create"], counts["delete"]) > max_pods or counts["status"] > max_writes:
             yield f"no rest: {log.names[uid]} has had {dict(counts)} in {QUIET_SECONDS} s"

@@ -5,6 +5,7 @@ import copy
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.control.scheduling.warmstart import template_shape
 from sandberth.kube import names
+from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.warmpod import build_warm_pod, slot_name
@@ -57,7 +58,11 @@ class PoolHarness(Harness):
         self.api.calls.append(("patch", patch))
         if self.patch_error is not None:
             raise self.patch_error
-        stored = self.pod(pod.name)
+        stored = self.api.objects.get(pod_path("team", pod.name))
+        if stored is None:
+            raise ApiError(404, "NotFound", "it is gone")
+        if patch["metadata"].get("resourceVersion") not in {None, stored["metadata"]["resourceVersion"]}:
+            raise ApiError(409, "Conflict", "it has changed")
         stored |= merged(stored, patch)
         stored["metadata"]["resourceVersion"] = self.api.next_version()
         return copy.deepcopy(stored)

@@ -100,6 +100,8 @@ class _WorldCluster(VirtualCluster):
             self._at(node.at - rng.uniform(1, REPORT_SECONDS), self._add_node, node)
         for pool in world.pools:
             self._at(pool.at, self.add_pool, pool.kind.namespace, pool.kind.spec, pool.ready, pool.start)
+            for time, change in pool.changes.items():
+                self._at(time, self._change_pool, pool.kind.namespace, change)
         for index, job in enumerate(world.jobs):
             self._at(job.at + index * 1e-4, self._submit, job)
         for time, values in world.flag_changes.items():
@@ -150,8 +152,20 @@ class _WorldCluster(VirtualCluster):
         if node.is_declared:
             self.add_other_pod(name, cpu=f"{node.foreign_cpu}m", memory=mebibytes(node.foreign_memory))
 
+    def _change_pool(self, namespace, change):
+        match change:
+            case "renew":
+                self.renew_pool(namespace)
+            case "scale":
+                self.edit_pool(namespace, ready=0)
+            case "evict":
+                for pod in [pod for pod in self.api.pods.values() if pod.warm and pod.namespace == namespace]:
+                    self.evict(pod)
+            case cascade:
+                self.delete_pool(namespace, cascade)
+
     def _submit(self, job):
-        spec = job.kind.spec
+        spec = job.kind.spec | {"recovery": "Never"}
         if job.preferred_node:
             spec["placement"] = {"preferredNode": job.preferred_node}
         self._jobs[self.submit(job.kind.namespace, job.name, spec)] = job
@@ -161,7 +175,7 @@ class _WorldCluster(VirtualCluster):
         if job is not None and pod.uid not in self._seen_pods and self._has_free_warm_pod(pod.node_name, job.kind):
             self._outcome.cold_beside_ready.add(job.name)
         self._seen_pods.add(pod.uid)
-        if pod.phase != "Running":
+        if pod.phase != "Running" or pod.is_ownerless_warm:
             return
         self._running_since.setdefault(pod.uid, self._time)
         kind = self._pools[pod.namespace].kind if job is None else job.kind
@@ -175,8 +189,11 @@ class _WorldCluster(VirtualCluster):
 
     def _has_free_warm_pod(self, node_name, kind):
         warm = self.leader.state.warm
+        if kind.namespace not in warm.pools:
+            return False
         matching = [pod for pod in self.pods_on(node_name) if pod.warm and self._pools[pod.namespace].kind == kind]
-        free = [pod for pod in matching if not warm.is_held(pod.uid) and pod.uid not in warm.discarded]
+        staying = [pod for pod in matching if not pod.deleting and pod.disruption is None]
+        free = [pod for pod in staying if not warm.is_held(pod.uid) and pod.uid not in warm.discarded]
         return any(self._age_of(pod) > _CLAIMABLE_AFTER_SECONDS for pod in free)
 
     def _age_of(self, pod):
@@ -187,11 +204,11 @@ class _WorldCluster(VirtualCluster):
 
     def _usage_of(self, pod):
         share = 0
-        if pod.warm or pod.claimed:
+        if pod.is_unclaimed or pod.claimed:
             pool = self._pools[pod.namespace]
             kind = pool.kind
             share = pool.share * min(1, self._age_of(pod) / kind.ramp)
-        if not pod.warm:
+        if not pod.is_unclaimed:
             job = self._jobs[pod.owner_uid]
             kind = job.kind
             worked_seconds = self._time - self._outcome.start_of(job)
@@ -207,7 +224,7 @@ class _WorldCluster(VirtualCluster):
         while sum(used.values()) > (node.memory - node.foreign_memory) * GIB:
             victim = running.pop()
             del used[victim.uid]
-            if victim.warm:
+            if victim.is_unclaimed:
                 self._outcome.lost_warm_pods += 1
             else:
                 name = self._jobs[victim.owner_uid].name

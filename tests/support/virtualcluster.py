@@ -1,6 +1,6 @@
 """Runs the real controllers of Sandboxes and pools, with their queues and timers, on a modelled cluster.
 
-It has an API server with watches and quotas, kubelets, and reporters. Run it in virtual time.
+It has an API server with watches and quotas, a garbage collector, kubelets, and reporters. Run it in virtual time.
 """
 
 import asyncio
@@ -24,6 +24,7 @@ from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.resources import ZERO, Resources
 from sandberth.flags import Flags
+from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import capacity_path, node_path, pod_path, pool_path, quota_path, sandbox_path
 from sandberth.kube.podbuilding import launcher
@@ -32,6 +33,8 @@ from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.reporter.snapshot import report_body, take_snapshot
 from tests.support.builders import MIB
 from tests.support.flakywrites import FlakyWrites
+from tests.support.garbagecollector import GarbageCollector
+from tests.support.ownership import Ownership
 from tests.unit.fake_api import FakeApi
 
 REPORT_SECONDS = 20
@@ -48,6 +51,7 @@ MISSING_COMMAND = ["pyhton"]
 _NO_SUCH_IMAGE = f'failed to resolve reference "{MISSING_IMAGE}": not found'
 _WATCH_DELAY_SECONDS = 0.01
 _HEALTH_REVIEW_SECONDS = 5
+_EVICTION_SECONDS = 0.05
 _RESOURCES = ("nodes", "nodecapacities", "sandboxpools", "sandboxes", "pods")  # In the order of the first lists.
 
 
@@ -179,10 +183,12 @@ class WatchedApi(FakeApi):
             pod["status"] = {"phase": "Running", "conditions": [ready], "containerStatuses": [container]}
         self.store(path, pod)
 
-    async def _current(self, path, version):
+    async def _current(self, path, version, uid=None):
         await self._delay()
         if path not in self.objects:
             raise ApiError(404, "NotFound", "it is gone")
+        if uid not in {None, self.objects[path]["metadata"]["uid"]}:
+            raise ApiError(409, "Conflict", "it is another object")
         if version not in {None, self.objects[path]["metadata"]["resourceVersion"]}:
             raise ApiError(409, "Conflict", "it has changed")
         return self.objects[path]
@@ -197,7 +203,7 @@ class WatchedApi(FakeApi):
     async def patch_pool_status(self, pool, status):
         path = pool_path(pool.metadata.namespace, pool.name)
         self.pool_conditions.update((each["reason"], each["message"]) for each in status["conditions"])
-        return self.store(path, patched(await self._current(path, None), {"status": status}))
+        return self.store(path, patched(await self._current(path, None, pool.uid), {"status": status}))
 
     async def put_sandbox_status(self, metadata, status):
         path = sandbox_path(metadata["namespace"], metadata["name"])
@@ -295,6 +301,8 @@ class VirtualCluster:
         self.reports_only_totals = False  # As those of the source `api` do.
         self.all_replicas = []  # Also the former leaders.
         self.flaky_writes = FlakyWrites(self.api, Random(seed))
+        self.ownership = Ownership(self.api)
+        self._collector = GarbageCollector(self.api, Random(seed))
         self._node_settings = {}
         self._tasks = tasks
         self._settings = settings
@@ -399,16 +407,37 @@ class VirtualCluster:
     def delete(self, namespace, name):
         self.api.remove(sandbox_path(namespace, name))
 
-    def add_pool(self, namespace, spec, ready, start="AtOnce", max_age="1h"):
-        metadata = {"name": "pool", "namespace": namespace}
+    def add_pool(self, namespace, spec, ready, start="AtOnce", max_age="1h", *, name="pool"):
+        metadata = {"name": name, "namespace": namespace}
         pool_spec = {"ready": ready, "start": start, "maxAge": max_age, "template": {"spec": spec}}
-        self.api.store(pool_path(namespace, "pool"), {"metadata": metadata, "spec": pool_spec})
+        self.api.store(pool_path(namespace, name), {"metadata": metadata, "spec": pool_spec})
 
     def edit_pool(self, namespace, **fields):
         pool = self.api.objects[pool_path(namespace, "pool")]
         pool["spec"] |= fields
         pool["metadata"]["generation"] += 1
         self.api.store(pool_path(namespace, "pool"), pool)
+
+    def renew_pool(self, namespace):
+        template = self.api.objects[pool_path(namespace, "pool")]["spec"]["template"]
+        metadata = {"annotations": {names.RESTARTED_ANNOTATION: str(now_s())}}
+        self.edit_pool(namespace, template=template | {"metadata": metadata})
+
+    def delete_pool(self, namespace, cascade="background"):
+        self._collector.delete(pool_path(namespace, "pool"), cascade)
+
+    def evict(self, pod):
+        """Mark a Pod and delete it a moment later, as the eviction API does. A claim in between changes nothing."""
+        path = pod_path(pod.namespace, pod.name)
+        status = self.api.objects[path]["status"]
+        disruption = {"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI"}
+        status["conditions"] = [*status.get("conditions", ()), disruption]
+        self.api.store(path, self.api.objects[path])
+        asyncio.get_running_loop().call_later(_EVICTION_SECONDS, self._delete_evicted, path, pod.uid)
+
+    def _delete_evicted(self, path, uid):
+        if path in self.api.pods and self.api.pods[path].uid == uid:
+            self.api.terminate(path, self.api.grace_seconds)
 
     def pool_condition(self, namespace):
         (condition,) = self.api.objects[pool_path(namespace, "pool")]["status"]["conditions"]

@@ -74,6 +74,8 @@ class Pool:
     share: float = 0.005  # What a warm Pod uses, as a part of what a Sandbox does.
     start: str = "AtOnce"
     at: float = 0
+    # What happens to it, by time: "renew", "scale", "evict", or a deletion with that value of `--cascade`.
+    changes: dict = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

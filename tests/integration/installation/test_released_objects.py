@@ -17,9 +17,12 @@ from sandberth.kube import names
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.kubectl import run_kubectl
 from tests.integration.support.applying import an_image_spec, refusal, refusal_of
+from tests.integration.support.faulty import faulty_operator
 from tests.integration.support.harness import AuditLog, Objects, operator_program, wait_for
+from tests.integration.support.node_group import condition
 from tests.integration.support.pools import SMALL, Pool, pods_of, settled_pod
 from tests.integration.support.sandboxes import Sandboxes
+from tests.long.chaos.rules import Fault, Rule
 from tests.released import objects as released
 
 pytestmark = pytest.mark.integration
@@ -339,6 +342,58 @@ def test_sandbox_and_pool_with_a_fractional_cpu_run_and_are_still_managed_after_
         pool.shows(ready=2)
         sandboxes.delete("cold")
         sandboxes.is_gone("cold")
+
+
+@pytest.mark.parametrize("direction", ["upgrade", "rollback"])
+def test_claim_that_one_release_left_halfway_is_completed_by_the_other(shared_cluster, source_of, tmp_path, direction):
+    source = source_of("4260d089") / "operator"
+    for program in ("sandberth/launcher/amd64", "sandberth/launcher/arm64"):  # They are built, so git lacks them.
+        shutil.copy(ROOT / "operator" / program, source / program)
+    old = {"PYTHONPATH": str(source)}
+    sandboxes = released.a_home(shared_cluster.objects, f"halfway-{direction}")
+    with faulty_operator(shared_cluster.cluster, tmp_path) as faulty:
+        faulty.program.environment = old if direction == "upgrade" else {}
+        faulty.program.restart()
+        Pool(sandboxes.objects, sandboxes.namespace, start="OnClaim").full()
+        faulty.proxy.rules = [Rule(Fault.DROP, verbs=("patch",), resources=("pods",))]
+        sandboxes.apply(command=["run"], recovery="Never")
+        halfway = sandboxes.has_phase("Running")
+        faulty.program.kill()
+        assert condition(halfway, "Ready")["status"] == ("True" if direction == "upgrade" else "False")
+        assert pods_of(sandboxes) == []
+
+        faulty.network.heal()
+        faulty.program.environment = {} if direction == "upgrade" else old
+        faulty.program.restart()
+
+        metadata = settled_pod(sandboxes)["metadata"]
+        assert metadata["name"] == halfway["podName"]
+        assert metadata["annotations"][names.PROGRAM_ANNOTATION] == "A3:run."
+        assert sandboxes.status()["placement"]["attempt"] == 1
+
+
+WARM_START = """
+import sys
+from sandberth import Client
+with Client(kubeconfig=sys.argv[1], namespace=sys.argv[2]) as client:
+    client.create(name="box", image=sys.argv[3], command=["run"], cpu="100m", memory="64Mi").wait(timeout=30)
+"""
+
+
+def test_released_client_starts_warm_and_waits_until_the_pod_is_handed_over(shared_cluster, source_of):
+    old = {"PYTHONPATH": str(source_of("4260d089") / "operator")}
+    sandboxes = released.a_home(shared_cluster.objects, "released-client")
+    program = shared_cluster.operator("now")
+    try:
+        program.restart()
+        warm = Pool(sandboxes.objects, sandboxes.namespace, start="OnClaim").full().pods()
+        arguments = [shared_cluster.cluster.kubeconfig, sandboxes.namespace, SMALL["image"]]
+
+        subprocess.run([sys.executable, "-c", WARM_START, *arguments], env=os.environ | old, check=True, timeout=60)
+
+        assert [pod["metadata"]["name"] for pod in pods_of(sandboxes)] == list(warm)
+    finally:
+        program.kill()
 
 
 def test_operator_runs_without_the_pool_crd_and_enables_pools_once_the_manifests_are_upgraded(

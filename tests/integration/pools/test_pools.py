@@ -48,7 +48,7 @@ def test_a_matching_sandbox_gets_a_warm_pod_and_the_pool_refills(sandboxes, audi
     assert metadata["annotations"].get(names.PROGRAM_ANNOTATION) == ("A3:run." if start == "OnClaim" else None)
     assert sandboxes.message("Placed").startswith("warm start from pool pool")
     writes = Counter(write.resource for write in audit.writes(since) if write.name in {"box", name})
-    assert writes == {"sandboxes/status": 1, "pods": patches}
+    assert writes == {"sandboxes/status": 2, "pods": patches}
     sandboxes.delete()
     wait_for(lambda: sandboxes.pod(name) is None, what="a used Pod is not returned")
 

@@ -12,14 +12,14 @@ BURST = 200
 BURST_PER_SECOND = 60
 
 
-def apply_burst(sandboxes: Sandboxes, count: int = BURST) -> None:
+def apply_burst(sandboxes: Sandboxes, count: int = BURST, **fields: object) -> None:
     started = time.monotonic()
 
     def apply(number: int) -> None:
         pause = started + number / BURST_PER_SECOND - time.monotonic()
         if pause > 0:
             time.sleep(pause)  # The sleep only limits the rate at which Sandboxes are created.
-        sandboxes.apply(f"box-{number}")
+        sandboxes.apply(f"box-{number}", **fields)
 
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(apply, range(count)))

@@ -44,9 +44,10 @@ class History:
 
 
 @contextmanager
-def history_of(cluster: LocalCluster, namespace: str) -> Iterator[History]:
-    """Record the Sandboxes of a namespace. The watch starts at the current resource version, so it misses nothing."""
-    path = f"/apis/{names.API_VERSION}/namespaces/{namespace}/{names.SANDBOXES}"
+def history_of(cluster: LocalCluster, namespace: str, resource: str = names.SANDBOXES) -> Iterator[History]:
+    """Record a namespace's Sandboxes or Pods. The watch starts at the current version, so it misses nothing."""
+    group = "api/v1" if resource == "pods" else f"apis/{names.API_VERSION}"
+    path = f"/{group}/namespaces/{namespace}/{resource}"
     get = [str(cluster.kubectl), "--kubeconfig", str(cluster.kubeconfig), "get", "--raw"]
     listed = json.loads(subprocess.check_output([*get, path], timeout=20))
     history = History()

@@ -52,12 +52,13 @@ def pods_of(sandboxes, name="box"):
 
 
 def settled_pod(sandboxes, name="box"):
-    """Wait until a Sandbox runs in the one Pod that it owns; return that Pod."""
+    """Wait until a Sandbox is Ready in the one Pod that it owns; return that Pod."""
 
     def pod():
         status = sandboxes.status(name)
         pods = pods_of(sandboxes, name)
-        runs = status.get("phase") == "Running" and [each["metadata"]["name"] for each in pods] == [status["podName"]]
+        is_ready = condition(status, "Ready").get("status") == "True"
+        runs = is_ready and [each["metadata"]["name"] for each in pods] == [status["podName"]]
         return runs and pods[0]
 
     return wait_for(pod, 40, lambda: f"{name} runs in its Pod: {sandboxes.status(name)}")

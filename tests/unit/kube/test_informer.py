@@ -107,6 +107,20 @@ async def test_informer_reports_a_deletion_that_happened_during_a_paged_list(
         await running.until_notified("+a", "+b", "-a")
 
 
+async def test_last_state_comes_from_the_event_of_a_deletion_and_never_from_the_cache(server, client):
+    server.answer(a_list(a_pod("watched", 1, "cached"), a_pod("relisted", 2, "cached"), version=10))
+    server.watch(line("DELETED", a_pod("watched", 12, "last")), line("ERROR", status(410, "Expired")))
+    server.answer(a_list(a_pod("unreadable", 15), version=20))
+    server.watch(line("DELETED", a_pod("unreadable", 21, 666)), then="hang")
+    last_states = []
+
+    async with running_informer(server, client) as running:
+        running.store.last_state_listener = last_states.append
+        await running.until_notified("+watched", "+relisted", "-watched", "-relisted", "+unreadable", "-unreadable")
+
+    assert [(each.name, each.value) for each in last_states] == [("watched", "last")]
+
+
 async def test_informer_reads_a_watch_event_of_two_megabytes(server: ScriptedServer, client: Client) -> None:
     server.answer(a_list(version=10))
     server.watch(line("ADDED", a_pod("a", 11, "x" * 2_000_000)), line("ADDED", a_pod("b", 12)), then="hang")

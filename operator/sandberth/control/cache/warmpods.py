@@ -62,6 +62,11 @@ class CachedPool:
     admitted: dict[str, AdmissionVerdict] = field(default_factory=dict)
     admission_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
+    def is_current(self, pod: PodFacts) -> bool:
+        """Return whether a ready Pod is not due to be replaced. A renewal counts before the pool is reconciled."""
+        is_renewed = pod.warm is not None and pod.warm.restarted_at == self.pool.restarted_at
+        return is_renewed and pod.uid not in self.outdated
+
 
 class WarmPods:
     """The unclaimed Pods of all pools. `notify` is called with the UID of a pool whose Pods or counts changed."""

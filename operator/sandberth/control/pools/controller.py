@@ -12,7 +12,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange
 from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
 from sandberth.control.pools.brake import Brake
-from sandberth.control.pools.inventory import Inventory, problem_of, take_inventory
+from sandberth.control.pools.inventory import Inventory, failure_of, take_inventory
 from sandberth.control.pools.notes import PoolNotes, PoolProblem
 from sandberth.control.pools.preemption import Preemption, WaitingSandboxes
 from sandberth.control.pools.probation import find_suspects
@@ -252,7 +252,8 @@ class PoolController:
             self._discard_pods_of_invalid_template(cached)
             inventory = take_inventory(state, pool, notes, digest=None, requirements=None)
         cached.outdated = frozenset(pod.uid for pod in inventory.outdated)
-        notes.backoff.count_failed_pods(inventory.failed, _first_failure(inventory), state.now_s(), state.rng)
+        first_failure = failure_of(inventory.failed[0], notes) if inventory.failed else ""
+        notes.backoff.count_failed_pods(inventory.failed, first_failure, state.now_s(), state.rng)
 
         # 2. Delete those that the pool cannot use.
         suspects = find_suspects(state, pool, notes, inventory)
@@ -362,12 +363,6 @@ class PoolController:
                 return True
             raise
         return found is None or found["metadata"]["uid"] != pod.controller_uid
-
-
-def _first_failure(inventory: Inventory) -> str:
-    """Return why the first of the failed Pods has failed."""
-    problem = problem_of(inventory.failed[0]) if inventory.failed else ""
-    return problem or "it was not ready within lifetime.startDeadlineSeconds"
 
 
 def _take_to_make_room(notes: PoolNotes, inventory: Inventory) -> list[PodFacts]:

@@ -86,7 +86,8 @@ class PoolNotes:
     last_slot: int = 0
     creates: list[Attempts] = field(default_factory=list)  # The creates and bindings whose outcome is unknown.
     created_s: dict[str, float] = field(default_factory=dict)
-    ready_s: dict[str, float] = field(default_factory=dict)  # maxAge counts from the time when a Pod became ready.
+    ready_s: dict[str, float] = field(default_factory=dict)  # When a Pod was first ready. maxAge counts from then.
+    unready_since_s: dict[str, float] = field(default_factory=dict)  # Only for Pods that have been ready before.
     spare_since_s: dict[str, float] = field(default_factory=dict)  # Since when each ready Pod's node has been spare.
     at_ceiling_since_s: dict[str, float] = field(default_factory=dict)  # This one is keyed by the name of a node.
     # The resourceVersion at which each warm Pod was deleted, kept so that the same delete is not sent twice.

@@ -49,6 +49,8 @@ class ClaimNotes:
     hit: Hit | None = None
     hit_version: int = 0
     hand_over: PodTimer = field(default_factory=PodTimer)
+    missing: PodTimer = field(default_factory=PodTimer)  # Since when the warm Pod has been gone.
+    withdrawal: str = ""  # Why the operator has last deleted a warm Pod instead of handing it over.
     claimed_s: float | None = None
     # Why the Sandbox was not allowed to take a warm Pod. Once this is set, the Sandbox gets a newly created Pod.
     rejection: str = ""

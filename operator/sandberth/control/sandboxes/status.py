@@ -24,6 +24,7 @@ _WAITING_REASONS = {  # Maps the reason why a container waits to the reason of t
 _MAX_MESSAGE_LENGTH = 1024
 _RUNS_ON = re.compile("^runs on ")
 _SUSPENDED_MESSAGE = "it is placed once spec.suspended is false and no earlier Pod is left"
+_CLAIMING_MESSAGE = "waits for its warm Pod to be handed over"
 _WITHOUT_POD: Mapping[str, Any] = {"phase": Phase.PENDING, "node_name": None, "pod_name": None, "pod_ip": None}
 SCHEDULER_PREFIX = "kube-scheduler: "
 _ORDER: dict[str, int] = {condition: position for position, condition in enumerate(SandboxCondition)}
@@ -192,6 +193,25 @@ def pod_status(
     message = message or wait_message
     is_ready = reason is ReadyReason.POD_READY
     return with_condition(status, SandboxCondition.READY, reason, message, is_true=is_ready, stamp=stamp)
+
+
+def claiming_status(
+    status: SandboxStatus, pod: PodFacts, record: Decision, message: str, stamp: Stamp
+) -> SandboxStatus:
+    """Return the status that names a warm Pod. It is not Ready, because the Sandbox may never get that Pod."""
+    status = pod_status(
+        status,
+        pod,
+        attempt=record.attempt,
+        stamp=stamp,
+        node_ready=True,
+        removal_reason=None,
+        placed_message=message,
+        record=record,
+    )
+    status = status.model_copy(update={"started_at": stamp.now})
+    kind = SandboxCondition.READY
+    return with_condition(status, kind, ReadyReason.STARTING, _CLAIMING_MESSAGE, is_true=False, stamp=stamp)
 
 
 def _phase_of(pod: PodFacts) -> Phase:

@@ -1,7 +1,8 @@
 """Chooses a warm Pod for a Sandbox, or says why there is none. This module reserves no Pod."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
@@ -31,7 +32,7 @@ _OTHER_IMAGE_DISTANCE = 10  # A different image outweighs several other differen
 
 @dataclass(frozen=True, slots=True)
 class Hit:
-    """Names the warm Pod chosen for a Sandbox: the oldest matching one on the node that Best-of-K chose."""
+    """Names the warm Pod chosen for a Sandbox: the oldest suitable one on the node that Best-of-K chose."""
 
     cached_pool: CachedPool
     pod: PodFacts
@@ -56,18 +57,36 @@ class Miss:
         return f"cold start, not from pool {self.cached_pool.pool.name}: {self.detail}"
 
 
+class _Search(NamedTuple):
+    """Describes a Sandbox that matches the Pods of one pool which have this template digest."""
+
+    state: State
+    cached: CachedPool
+    sandbox: Sandbox
+    requirements: Requirements
+    excluded: frozenset[str]
+    digest: str
+
+
 def find_warm_pod(
     state: State, sandbox: Sandbox, requirements: Requirements, excluded: frozenset[str] = frozenset()
 ) -> Hit | Miss | None:
-    """Return a matching warm Pod, or why there is none. Return None if no pool selects this valid Sandbox."""
+    """Return a matching warm Pod, or why there is none. Return None if no pool selects this valid Sandbox.
+
+    An outdated Pod may have read a Secret that has changed since, so it serves only if no current one does.
+    """
     misses = []
+    outdated = None
     for cached in state.warm.pools.get(sandbox.namespace, {}).values():
         if cached.pool.spec.selector.selects(sandbox.labels):
             found = _find_in(state, cached, sandbox, requirements, excluded)
-            if isinstance(found, Hit):
+            if isinstance(found, Miss):
+                misses.append(found)
+            elif cached.is_current(found.pod):
                 return found
-            misses.append(found)
-    return min(misses, key=lambda miss: miss.distance, default=None)
+            else:
+                outdated = outdated or found
+    return outdated or min(misses, key=lambda miss: miss.distance, default=None)
 
 
 def has_ready_pod(state: State, sandbox: Sandbox) -> bool:
@@ -137,12 +156,25 @@ def _find_in(
     if (unsupported := _unsupported(state, sandbox, cached)) is not None:
         return Miss(cached, MissReason.UNSUPPORTED, unsupported, distance=1)
 
+    search = _Search(state, cached, sandbox, requirements, excluded, shape.digest)
+    found = _choose_among(search, cached.is_current)
+    if isinstance(found, Hit):
+        return found
+    are_all_current = all(cached.is_current(pod) for pods in ready_by_node.values() for pod in pods.values())
+    return found if are_all_current else _choose_among(search, lambda _: True)
+
+
+def _choose_among(search: _Search, is_wanted: Callable[[PodFacts], bool]) -> Hit | Miss:
+    state, cached, sandbox, requirements, excluded, digest = search
+    ready_by_node = state.warm.ready(cached.pool, digest)
     preferred = requirements.preferred_node
     parameters = state.flags.parameters
     now_s = state.now_s()
 
     def can_claim_on(node: Node) -> bool:
-        return node.facts.uid not in excluded and admits_claim(node, requirements, parameters, now_s)
+        if node.facts.uid in excluded or not any(map(is_wanted, ready_by_node[node.facts.name].values())):
+            return False
+        return admits_claim(node, requirements, parameters, now_s)
 
     node_names: Collection[str] = ready_by_node
     if preferred is not None:
@@ -158,8 +190,8 @@ def _find_in(
             cached, MissReason.NO_READY_POD, "Pods were ready only on nodes that are a last resort or have a penalty"
         )
     network = state.networks.network_for(sandbox)
-    oldest = min(ready_by_node[node.facts.name].values(), key=slot_of)
-    return Hit(cached, oldest, choice, node, shape.digest, network)
+    oldest = min(filter(is_wanted, ready_by_node[node.facts.name].values()), key=slot_of)
+    return Hit(cached, oldest, choice, node, digest, network)
 
 
 def _miss_by_difference(cached: CachedPool, shape: Shape, template: Shape) -> Miss:

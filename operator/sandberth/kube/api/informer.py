@@ -344,11 +344,17 @@ class Informer(Generic[T]):
         if event.type != "BOOKMARK":
             key = Key(header.uid, header.namespace, header.name, version)
             if event.type == "DELETED":
-                self.store.end(key)
+                self._apply_deletion(key, content)
             elif not self.store.has_seen(key) and (item := self._decoded_or_known(content)) is not None:
                 self.store.observe(item)
         self.store.bookmark(version)
         return header.resource_version
+
+    def _apply_deletion(self, key: Key, content: bytes) -> None:
+        if self.store.last_state_listener is not None:  # Otherwise decoding would be wasted.
+            with suppress(Exception):  # An unreadable object is deleted all the same.
+                self.store.observe(self._decode(content), deleted=True)
+        self.store.end(key)
 
     def _decoded_or_known(self, content: bytes) -> T | None:
         """Return the decoded object, or its cached version if decoding fails.

@@ -41,6 +41,9 @@ class Store(Generic[T]):
 
     Listeners get (old, new) synchronously and in order: (None, new) for a new UID, (old, None) for a deletion. A
     listener's exception is logged and counted. It affects neither the state nor other listeners.
+
+    `old` is only what the cache knew. An object's true last state is in the watch event of its deletion, and goes to
+    `last_state_listener` first. A deletion that a list or a read reveals has none.
     """
 
     def __init__(self, key: Callable[[T], Key] = attribute_key, *, tombstones: int = _TOMBSTONES) -> None:
@@ -52,6 +55,7 @@ class Store(Generic[T]):
         self._tombstones: dict[str, int] = {}
         self._tombstone_limit = tombstones
         self._listeners: list[Listener[T]] = []
+        self.last_state_listener: Callable[[T], None] | None = None
         self._passed = 0
         self.listener_errors = 0
 
@@ -103,6 +107,8 @@ class Store(Generic[T]):
         `resource_version` then stays unchanged.
         """
         key = self._key(item)
+        if deleted and in_stream and self.last_state_listener is not None:
+            self.last_state_listener(item)
         if deleted:
             self.end(key)
         else:

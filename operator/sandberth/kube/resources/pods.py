@@ -145,6 +145,11 @@ class PodFacts(msgspec.Struct, frozen=True):
         return self.warm.pool_uid if self.warm else self.owner_uid
 
     @property
+    def is_unclaimed(self) -> bool:
+        """Whether this is a warm Pod, even if its pool has orphaned it."""
+        return self.warm is not None or self.is_ownerless_warm
+
+    @property
     def terminal(self) -> bool:
         """Whether the kubelet has permanently freed the pod's capacity."""
         return self.phase in TERMINAL_PHASES

@@ -121,18 +121,6 @@ async def test_warm_pod_survives_a_rejected_claim_if_the_operator_saw_an_outdate
     assert harness.state.stores.pods.get("uid-warm").resource_version == int(version)
 
 
-@pytest.mark.parametrize(("spec", "phase"), [({"recovery": "Never"}, "Failed"), ({}, "Pending")])
-async def test_recovery_policy_decides_the_sandbox_phase_if_its_chosen_warm_pod_disappears_during_the_handover(
-    harness, spec, phase
-):
-    uid = await harness.begin_claim(**spec)
-    harness.remove_pod(harness.warm)
-
-    await harness.step(uid)
-
-    assert (harness.api.verbs(), harness.status()["phase"]) == (["status"], phase)
-
-
 async def test_warm_pod_is_removed_from_the_cache_if_handing_it_to_a_sandbox_fails_and_the_pod_no_longer_exists(
     harness,
 ):

@@ -1,8 +1,4 @@
-"""Gives a Sandbox a warm Pod, in writes that are safe to interrupt and to repeat.
-
-1. The status names the Pod. That write needs the Sandbox's current version, so only one leader can succeed.
-2. A patch hands the Pod over. It needs the Pod's current version, so only one Sandbox gets it.
-3. With `start: OnClaim` a second patch follows, because a kubelet sometimes misses the first.
+"""Chooses a warm Pod for a Sandbox, and names it in the status. `handovers.py` has all the writes of a claim.
 
 A cold start of a Sandbox that matches a pool is recorded in the status first, or another leader could claim as well.
 That happens only when its Pod is about to be created, so one that waits can still claim.
@@ -11,16 +7,12 @@ That happens only when its Pod is about to be created, so one that waits can sti
 import logging
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import UTC, datetime
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.endings import Cause, Ending
-from sandberth.control.sandboxes.lifetime import LifetimeEnforcer
-from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
+from sandberth.control.sandboxes.result import DONE, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.steps import seconds_until_shutdown
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import check_admission, is_admitted
@@ -32,33 +24,23 @@ from sandberth.control.scheduling.warmstart import Hit, Miss, find_warm_pod, has
 from sandberth.control.telemetry.logfilter import NEVER_SUPPRESS
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.request import MAX_KEPT_NODES
-from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.names import MissReason
 from sandberth.kube.podbuilding.building import pod_metadata
-from sandberth.kube.podbuilding.launcher import ProgramError
-from sandberth.kube.podbuilding.warmpod import claim_patch, resync_patch
-from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.podterms import anti_affinity_terms
 from sandberth.kube.resources.sandbox import Decision
 
 LOG = logging.getLogger(__name__)
-_RESYNC_AFTER_SECONDS = 0.3
 _WARM_POD_POLL_SECONDS = 2.0
-# A Sandbox gives up a warm Pod if the patch that transfers the Pod to it keeps failing for this long. The Sandbox's
-# status already says Running during that time, and must not mislead clients for long.
-_MAX_HAND_OVER_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True)
 class Claims:
-    """The Sandbox controller's only access to warm pools. Its requests raise ApiError and Unreachable."""
+    """Finds and holds warm Pods for the Sandbox controller. Its requests raise ApiError and Unreachable."""
 
     _state: State
-    _reader: Reader
     _writer: StatusWriter
     _waits: Waits
-    _lifetime: LifetimeEnforcer
 
     async def find(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
         """Return the warm Pod that a Sandbox may take, or why there is none. Return None if no pool is to be used."""
@@ -167,7 +149,7 @@ class Claims:
         return _kept_for_others(found) if kept and isinstance(found, Miss) else found
 
     async def claim(self, work: Work, hit: Hit, requirements: Requirements) -> None:
-        """Hold a warm Pod, and name it in the status. `complete` then hands it over."""
+        """Hold a warm Pod, and name it in the status. `HandOvers.complete` then hands it over."""
         state = self._state
         sandbox = work.sandbox
         number = work.next_attempt
@@ -180,17 +162,8 @@ class Claims:
         record = record.model_copy(update={"pool": pool, "pod_uid": hit.pod.uid})
         why_this_node = placed_message(hit.choice, parameters, requirements, ignored=())
         message = "; ".join([f"warm start from pool {pool}", why_this_node, *work.network_remarks(hit.pod)])
-        status = statuses.pod_status(
-            work.status,
-            hit.pod,
-            attempt=number,
-            stamp=work.stamp,
-            node_ready=True,
-            removal_reason=None,
-            placed_message=message,
-            record=record,
-        )
-        await self._writer.write(work, status.model_copy(update={"started_at": work.now}))
+        status = statuses.claiming_status(work.status, hit.pod, record, message, work.stamp)
+        await self._writer.write(work, status)
         text = "Sandbox %s/%s: attempt %d claims Pod %s."
         LOG.info(text, sandbox.namespace, sandbox.name, number, hit.pod.name, extra=NEVER_SUPPRESS)
         state.metrics.count_decision(parameters.mode, hit.choice)
@@ -206,91 +179,6 @@ class Claims:
             self._state.warm.notify(miss.cached_pool.pool.uid)
         work.notes.claim.missed_attempt = work.next_attempt
         work.notes.claim.miss_message = miss.message
-
-    async def complete(self, work: Work) -> Result | None:
-        """Hand the Sandbox the warm Pod that its status names. Return None if that Pod is gone or unusable."""
-        work.notes.claim.forget_hit()
-        work.notes.placing.forget_requirements()
-        if work.notes.deleted_pod_uid == work.seen.claimed_pod_uid and work.notes.claim.rejection:
-            # The warm Pod could not be handed over and was deleted, but recording that in the Sandbox's status failed.
-            # Repeat the status write.
-            return await self._give_up(work, work.notes.claim.rejection)
-        pod = self._state.stores.pods.get(work.seen.claimed_pod_uid) or await self._reader.read_claimed_pod(work)
-        # A Pod counts as lost if it is gone, or if neither a pool nor a Sandbox of this namespace controls it. It may
-        # already have run the Sandbox's command, so `spec.recovery` decides whether the Sandbox gets another Pod.
-        if pod is None or pod.controller_uid is None or pod.namespace != work.sandbox.namespace:
-            return None
-        if pod.owner_uid == work.uid:
-            return REQUEUE
-        if pod.warm is None:
-            return await self._give_up(work, f"another Sandbox claimed the warm Pod {pod.name} first")
-        if pod.deleting or pod.terminal:
-            return await self._give_up(work, f"the warm Pod {pod.name} ended before it was claimed")
-        return await self._hand_over(work, pod)
-
-    async def _hand_over(self, work: Work, pod: PodFacts) -> Result:
-        state = self._state
-        if seconds_until_shutdown(work.sandbox, state.wall_s()) <= 0:
-            # Reread the Sandbox, because its shutdown time may have been extended. If it has changed, it is requeued.
-            await self._reader.reread(work)
-            if not self._reader.is_unchanged(work):
-                return DONE
-            return await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
-        began_s = work.notes.claim.hand_over.start(pod.uid, work.now_s)
-        try:
-            now = datetime.fromtimestamp(state.wall_s(), UTC)
-            patch = claim_patch(work.sandbox, work.status.attempt, pod, now)
-            claimed = convert_pod(await state.api.patch_pod(pod, patch))
-        except (ApiError, Unreachable, ProgramError) as error:
-            is_rejected = isinstance(error, ApiError) and error.is_definite_refusal
-            is_overdue = work.now_s - began_s > _MAX_HAND_OVER_SECONDS
-            if isinstance(error, ProgramError) or is_rejected or is_overdue:
-                return await self._withdraw(work, pod, f"the claim of Pod {pod.name} failed: {error}")
-            await self._reader.read_claimed_pod(work)
-            raise
-        work.notes.claim.claimed_s = state.now_s()
-        self._count_hit(pod)
-        state.stores.pods.observe(claimed, in_stream=False)
-        return DONE
-
-    def _count_hit(self, pod: PodFacts) -> None:
-        state = self._state
-        state.warm.claims.add_claim(state.now_s())
-        state.metrics.pool_hits.inc()
-        if pod.warm is None:
-            return
-        cached = state.warm.pools.get(pod.namespace, {}).get(pod.warm.pool_name)
-        if cached is not None:
-            cached.hits += 1
-            state.warm.notify(cached.pool.uid)
-
-    async def _withdraw(self, work: Work, pod: PodFacts, message: str) -> Result:
-        """Delete the warm Pod if it is unchanged, so that no leader can still claim it, and end the attempt."""
-        if not await self._state.api.delete_warm_pod(pod):
-            await self._reader.read_claimed_pod(work)
-            return Result(_RESYNC_AFTER_SECONDS)
-        work.notes.deleted_pod_uid = pod.uid
-        work.notes.claim.rejection = message
-        return await self._give_up(work, message)
-
-    async def _give_up(self, work: Work, message: str) -> Result:
-        ending = Ending(Cause.WITHDRAWN, may_have_run=False, what=message)
-        return await self._lifetime.end_attempt(work, ending, None)
-
-    async def remind_kubelet(self, work: Work, pod: PodFacts) -> Result:
-        """Patch a claimed Pod again, so that a kubelet which missed the claim does not wait for its next sync."""
-        needs_resync = pod.claimed is not None and pod.claimed.needs_resync
-        if not needs_resync or pod.terminal or pod.deleting:
-            return DONE
-        claim = work.notes.claim
-        if claim.claimed_s is None:
-            claim.claimed_s = work.now_s
-        seconds_left = claim.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()
-        if seconds_left > 0:
-            return Result(seconds_left)
-        changed = convert_pod(await self._state.api.patch_pod(pod, resync_patch(pod)))
-        self._state.stores.pods.observe(changed, in_stream=False)
-        return DONE
 
 
 def _kept_for_others(found: Hit | Miss) -> Miss:
