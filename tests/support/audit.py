@@ -140,14 +140,24 @@ def _loops(cluster, log, seconds):
 def _recent_changes(cluster, log):
     recent = {uid: Counter(_since(changes, QUIET_SECONDS)) for uid, changes in log.by_owner.items()}
     pod_changes = sum(counts["create"] + counts["delete"] for counts in recent.values())
+    reasons = _waiting_reasons(cluster)
+    backoffs = QUIET_SECONDS // MIN_POOL_BACKOFF_SECONDS
     for uid, counts in recent.items():
         pool = cluster.leader.state.stores.pools.get(uid)
         max_pods = _regular_creates(cluster, log, pool, QUIET_SECONDS)
         max_writes = MAX_WRITES_PER_POD_CHANGE * pod_changes  # A status may follow the Pods of a pool that goes on.
-        if pool is not None and any(each.reason == "QuotaExceeded" for each in pool.status.conditions):
-            max_writes += QUIET_SECONDS // MIN_POOL_BACKOFF_SECONDS  # It records the name of each rejected Pod.
+        if pool is not None and reasons[uid] == "QuotaExceeded":
+            max_writes += backoffs  # It records the name of each rejected Pod.
+        if reasons[uid] == "NoEligibleNode" and "QuotaExceeded" in reasons.values():
+            max_writes += 2 * backoffs  # Each try at a quota reserves room for a moment, which its message may show.
         if max(counts["create"], counts["delete"]) > max_pods or counts["status"] > max_writes:
             yield f"no rest: {log.names[uid]} has had {dict(counts)} in {QUIET_SECONDS} s"
+
+
+def _waiting_reasons(cluster):
+    stores = cluster.leader.state.stores
+    of_pools = {pool.uid: each.reason for pool in stores.pools for each in pool.status.conditions}
+    return defaultdict(str, of_pools | {seen.uid: seen.waiting_reason for seen in stores.sandboxes})
 
 
 def _since(changes, seconds):
