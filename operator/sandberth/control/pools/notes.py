@@ -6,6 +6,7 @@ from random import Random
 from typing import NamedTuple
 
 from sandberth.control.pools.brake import Brake
+from sandberth.control.pools.unreadiness import Unreadiness
 from sandberth.control.scheduling.attempt import Attempts
 from sandberth.kube.api.retries import pause_seconds
 from sandberth.kube.resources.pods import PodFacts
@@ -87,7 +88,7 @@ class PoolNotes:
     creates: list[Attempts] = field(default_factory=list)  # The creates and bindings whose outcome is unknown.
     created_s: dict[str, float] = field(default_factory=dict)
     ready_s: dict[str, float] = field(default_factory=dict)  # When a Pod was first ready. maxAge counts from then.
-    unready_since_s: dict[str, float] = field(default_factory=dict)  # Only for Pods that have been ready before.
+    unreadiness: dict[str, Unreadiness] = field(default_factory=dict)  # Only for Pods that have been ready.
     spare_since_s: dict[str, float] = field(default_factory=dict)  # Since when each ready Pod's node has been spare.
     at_ceiling_since_s: dict[str, float] = field(default_factory=dict)  # This one is keyed by the name of a node.
     # The resourceVersion at which each warm Pod was deleted, kept so that the same delete is not sent twice.

@@ -78,6 +78,23 @@ async def test_current_pod_of_another_pool_is_preferred_to_an_outdated_one():
         assert (await claim(cluster, "box")).startswith("second-")
 
 
+@in_virtual_time
+async def test_renewal_ends_although_a_stream_of_claims_takes_each_replacement():
+    async with virtual_cluster() as cluster:
+        cluster.api.start_seconds = 10
+        cluster.add_node("a", cpu="32", memory="64Gi")
+        cluster.add_pool("team", SPEC, ready=10)
+        await asyncio.sleep(30)
+        old = warm_names(cluster)
+
+        cluster.renew_pool("team")
+        for number in range(24):
+            assert (await claim(cluster, f"box-{number}")).startswith("pool-")
+            await asyncio.sleep(4.5)
+
+        assert not old & warm_names(cluster)
+
+
 def set_ready(cluster, name, status):
     path = pod_path("team", name)
     if (pod := cluster.api.objects.get(path)) is not None:
@@ -104,6 +121,53 @@ async def test_pod_that_was_ready_is_replaced_only_if_it_stays_unready(seconds, 
         failures = {message for reason, message in cluster.api.pool_conditions if reason == "PodsFailing"}
         expected = f"Pod {name}: it had been ready, and was then not ready for 60 s"
         assert failures == ({expected} if is_replaced else set())
+
+
+async def a_ready_pod(cluster, deadline_seconds):
+    cluster.add_node("a")
+    cluster.add_pool("team", SPEC | {"lifetime": {"startDeadlineSeconds": deadline_seconds}}, ready=1)
+    await asyncio.sleep(5)
+    (name,) = warm_names(cluster)
+    return name
+
+
+@pytest.mark.parametrize(("unready_seconds", "ready_seconds", "is_replaced"), [(50, 5, True), (5, 20, False)])
+@in_virtual_time
+async def test_flapping_pod_is_replaced_if_it_is_mostly_unready(unready_seconds, ready_seconds, is_replaced):
+    async with virtual_cluster() as cluster:
+        name = await a_ready_pod(cluster, deadline_seconds=2)
+
+        for _ in range(20):
+            set_ready(cluster, name, "False")
+            await asyncio.sleep(unready_seconds)
+            set_ready(cluster, name, "True")
+            await asyncio.sleep(ready_seconds)
+
+        assert (name not in warm_names(cluster)) == is_replaced
+
+
+@in_virtual_time
+async def test_pod_that_is_ready_before_it_loads_may_use_its_whole_start_deadline():
+    async with virtual_cluster() as cluster:
+        name = await a_ready_pod(cluster, deadline_seconds=600)
+
+        set_ready(cluster, name, "False")
+        await asyncio.sleep(90)
+        set_ready(cluster, name, "True")
+
+        assert warm_names(cluster) == {name}
+
+
+@in_virtual_time
+async def test_renewal_replaces_a_pod_that_is_no_longer_ready_at_once():
+    async with virtual_cluster() as cluster:
+        name = await a_ready_pod(cluster, deadline_seconds=600)
+        set_ready(cluster, name, "False")
+
+        cluster.renew_pool("team")
+        await asyncio.sleep(5)
+
+        assert len(warm_names(cluster)) == 1
 
 
 @in_virtual_time

@@ -76,6 +76,21 @@ async def test_pool_says_that_it_stays_smaller_for_lack_of_usage_reports():
 
 
 @in_virtual_time
+async def test_pool_leaves_a_silent_node_on_which_its_pods_cannot_be_claimed():
+    async with virtual_cluster() as cluster:
+        await fill_silent_node(cluster)
+        cluster.edit_pool("team", ready=6)
+        cluster.add_node("b")
+        cluster.add_other_pod("a", memory="2Gi")
+        await asyncio.sleep(300)
+
+        cluster.submit("team", "box", RESERVING)
+        await asyncio.sleep(5)
+
+        assert "warm start" in cluster.message_of("team", "box")
+
+
+@in_virtual_time
 async def test_pool_at_the_ceiling_of_a_silent_node_still_rolls():
     async with virtual_cluster() as cluster:
         await fill_silent_node(cluster)
