@@ -97,8 +97,11 @@ class Knowledge:
         if pod.uid not in self.pods and pod.resource_version <= self.passed:
             self.gone.add(pod.uid)
             self._add_tombstone(pod)
-        else:
-            self.shown(pod)
+            return
+        self.shown(pod)
+        newest = self.pods.get(pod.uid)
+        if newest is not None and newest.attempt_id != pod.attempt_id:
+            self._add_tombstone(pod)  # A list may have shown it only in other hands.
 
     def ended(self, uid: str) -> None:
         pod = self.pods.pop(uid, None)
