@@ -121,6 +121,8 @@ def _regular_creates(cluster, log, pool, seconds):
     if pool is None:
         return 0
     rounds = seconds // pool.spec.max_age_seconds
+    if cluster.leader.state.settings.scheduler_after_seconds is not None:
+        rounds *= 2  # A replacement may first be an unbound Pod, which a node with its own ratio does not get.
     if pool.uid in log.with_failed_pods:
         tries = len(cluster.reporters) + 1  # One on each node, and one with unbound Pods.
         rounds += tries * ceil(seconds / MIN_POOL_BACKOFF_SECONDS)
