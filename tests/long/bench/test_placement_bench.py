@@ -96,7 +96,7 @@ def test_speed_of_placing_100_sandboxes_with_a_target_load(benchmark: Benchmark,
     fleet = a_loaded_fleet(node_count, labelled=0)
     rng = Random(0)
     requirements = some_requirements(divides_cpu=True)
-    parameters = replace(parameters_of(Sampler.UNIFORM), target_load_percent=75)
+    parameters = replace(parameters_of(Sampler.DECK), target_load_percent=75)
 
     benchmark(lambda: [place_and_release(fleet, requirements, rng, parameters) for _ in range(100)])
 
@@ -105,7 +105,7 @@ def test_speed_of_placing_one_sandbox_if_all_nodes_are_compared(benchmark: Bench
     fleet = a_loaded_fleet(10_000, labelled=10_000)
 
     benchmark(
-        place_and_release, fleet, some_requirements(divides_cpu=True), Random(0), parameters_of(Sampler.UNIFORM, None)
+        place_and_release, fleet, some_requirements(divides_cpu=True), Random(0), parameters_of(Sampler.DECK, None)
     )
 
 
@@ -116,7 +116,7 @@ def test_speed_of_placing_one_sandbox_on_1000_nodes_that_have_50_images_each(ben
     for number in range(1_000):
         fleet.images.set_listed(f"n{number}", {f"image-{each}": 2 * 10**9 for each in rng.sample(range(5_000), 50)})
     every = cycle(replace(some_requirements(divides_cpu=True), images=(f"image-{each}",)) for each in range(5_000))
-    parameters = replace(parameters_of(Sampler.UNIFORM), image_locality=image_locality)
+    parameters = replace(parameters_of(Sampler.DECK), image_locality=image_locality)
     # `itertools.cycle` builds its items during the first pass, so make that pass before the timing starts.
     for _ in range(5_000):
         next(every)
@@ -131,7 +131,7 @@ def test_speed_of_placing_one_sandbox_on_idle_or_busy_nodes(benchmark, node_coun
     for uid in fleet.nodes:
         fleet.accept_report(a_report(uid, 3, used=a_size(used_cpu)), NOW_S)
 
-    benchmark(place_and_release, fleet, some_requirements(divides_cpu=True), Random(0), parameters_of(Sampler.UNIFORM))
+    benchmark(place_and_release, fleet, some_requirements(divides_cpu=True), Random(0), parameters_of(Sampler.DECK))
 
 
 @pytest.mark.parametrize("guess", ["none", "report", "size", "disk"])
@@ -146,7 +146,7 @@ def test_speed_of_placing_100_sandboxes_with_a_guess_against_1000_nodes(benchmar
             fleet.accept_report(a_report(node.facts.uid, 3), NOW_S)
     requests = Requests(250, GIB, ephemeral_storage_bytes=1, memory_burst_bytes=40 * GIB if guess == "size" else GIB)
     requirements = replace(some_requirements(requests=requests), images=("0",))
-    parameters = replace(parameters_of(Sampler.UNIFORM), target_load_percent=target_load_percent)
+    parameters = replace(parameters_of(Sampler.DECK), target_load_percent=target_load_percent)
     rng = Random(0)
 
     benchmark(lambda: [place_and_release(fleet, requirements, rng, parameters) for _ in range(100)])
