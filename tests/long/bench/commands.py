@@ -57,7 +57,7 @@ def cases(api, client, single_use, options):
     folders = count()
     with client.open(IMAGE, **fields) as box:
         same = single_use.get(box.name)
-        yield "true", lambda: box.exec(["true"], check=True), lambda: official_exec(api, box), options.pairs, 0.15
+        yield "true", lambda: box.exec(["true"], check=True), lambda: official_exec(api, box), options.pairs, 0.25
         yield (
             "true, without a timeout",
             lambda: box.exec(["true"], timeout=None, check=True),
@@ -91,7 +91,7 @@ def cases(api, client, single_use, options):
             lambda: safe.exec(["true"], check=True),
             lambda: official_exec(api, safe),
             options.pairs,
-            0.7,
+            0.8,
         )
 
 

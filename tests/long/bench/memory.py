@@ -36,6 +36,7 @@ RESERVED = "512Mi"
 LIMIT = "8Gi"
 WAITING = 16
 MAX_SECONDS = 2400
+MIN_FINISHED_RATIO = 0.8  # Only about 55 agents finish on each side, so the ratio ranges from 0.95 to 1.24.
 CONFIG = "/var/lib/kubelet/config.yaml"
 # Uses as many MiB in each second as its arguments say, of which Python itself takes a few.
 PROGRAM = """
@@ -205,7 +206,7 @@ def main():
     else:
         verdicts = report_ordinary(ours, pods, options, seconds, traces)
     finished = ours["finished"] / max(1, pods["finished"])
-    verdicts.append(Verdict("finished, relative to plain Pods", finished, 0.9, at_least=True))
+    verdicts.append(Verdict("finished, relative to plain Pods", finished, MIN_FINISHED_RATIO, at_least=True))
     print(*verdicts, sep="\n")
     return not all(verdict.holds for verdict in verdicts)
 
