@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.facts import Taint
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import claim_path, volume_path
 from sandberth.kube.names import NODE_NAME_ANNOTATION, PlacedReason
@@ -452,15 +453,24 @@ async def test_pod_with_its_own_volume_is_replaced_if_it_waits_for_something_els
     assert "delete" in harness.api.verbs()
 
 
-async def test_pod_that_waits_for_its_own_volume_leaves_a_node_that_is_cordoned(harness):
-    uid = await start_with_own_volume(harness, "1 node(s) were unschedulable", ORDERED)
-    harness.state.fleet.observe_node(a_node(harness.state.pod_of(uid).node_name, cordoned=True))
+@pytest.mark.parametrize(
+    ("change", "leaves"),
+    [
+        ({"cordoned": True}, True),
+        ({"taints": (Taint("node.kubernetes.io/disk-pressure", "", "NoSchedule"),)}, True),
+        ({"taints": (Taint("tolerated", "", "NoSchedule"),)}, False),
+    ],
+)
+async def test_pod_that_waits_for_its_own_volume_leaves_a_node_that_no_longer_suits_it(harness, change, leaves):
+    uid = await start_with_own_volume(harness, "0/2 nodes are available", ORDERED)
+    harness.pod()["spec"]["tolerations"] = [{"key": "tolerated", "operator": "Exists"}]  # As admission might add it.
+    harness.state.fleet.observe_node(a_node(harness.state.pod_of(uid).node_name, **change))
 
     for _ in range(2):
         harness.now_s += 31
         await harness.step(uid, times=2)
 
-    assert "delete" in harness.api.verbs()
+    assert ("delete" in harness.api.verbs()) is leaves
 
 
 # --- Sandboxes with PersistentVolumeClaims ---
