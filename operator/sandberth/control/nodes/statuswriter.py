@@ -44,7 +44,7 @@ class NodeStatusWriter:
         self._urgent: set[str] = set()
         self._unchecked: set[str] = set()  # Their conditions may have changed.
         self._postponed: OrderedDict[str, None] = OrderedDict()  # The budget is spent on the last ones first.
-        self._failed: set[str] = set()  # They are written again in the next round of checks.
+        self._failed: set[str] = set()  # They are retried at once, and then in each round of checks.
         self._budget = _MAX_BUDGET
         self._quiet_from_s = 0.0
         self._histories: dict[str, list[ConditionHistory]] = {}
@@ -148,6 +148,7 @@ class NodeStatusWriter:
             self.forget(uid)
             return False
         self._check(node, self._state.now_s())  # The histories must have seen what is written.
+        is_retry = uid in self._failed
         self._urgent.discard(uid)
         self._failed.discard(uid)
         self._postponed.pop(uid, None)
@@ -162,4 +163,6 @@ class NodeStatusWriter:
             else:
                 LOG.info("The status of NodeCapacity %s was not written: %s", node.facts.name, error)
                 self._failed.add(uid)
+                if not is_retry:
+                    self._urgent.add(uid)
             return True

@@ -139,6 +139,24 @@ async def test_catching_up_after_a_busy_time_leaves_the_budget_for_new_pods():
 
 
 @in_virtual_time
+async def test_write_that_fails_once_is_repeated_at_once():
+    async with busy_cluster() as busy:
+        await asyncio.sleep(15)
+        write = busy.patch.side_effect
+
+        def fail_once(*_):
+            busy.patch.side_effect = write
+            raise ApiError(500, "InternalError", "")
+
+        for number in range(1, 4):
+            busy.patch.side_effect = fail_once
+            busy.add_pod(WATCHED)
+            await asyncio.sleep(1)
+
+            assert busy.status()["view"]["accounted"]["memory"] == f"{number}Gi"
+
+
+@in_virtual_time
 async def test_failing_writes_are_not_repeated_with_every_change_of_a_pod():
     async with busy_cluster() as busy:
         busy.patch.side_effect = ApiError(429, "TooManyRequests", "")
