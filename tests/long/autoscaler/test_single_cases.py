@@ -6,6 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from sandberth.cli.root import app
+from sandberth.core.nodes.report import DEFAULT_INTERVAL_SECONDS
 from sandberth.core.usage.pod import STEADY_AFTER_SECONDS
 from sandberth.lab.cluster.kubectl import run_kubectl
 from tests.integration.support.harness import wait_for
@@ -97,7 +98,8 @@ def test_pool_on_a_node_at_its_ceiling_gets_a_second_node_and_serves_again(new_f
     pool = Pool(objects, fleet.name, template, ready=2)
     wait_for(lambda: pool.status().get("ready") == 2, NEW_NODE_SECONDS, lambda: f"full: {pool.status()}")
     first = set(pool.pods())
-    time.sleep(STEADY_AFTER_SECONDS)  # Until then they count at the ceiling, and would give way to the Sandboxes.
+    # Until a report shows them as steady, they count at the ceiling, and would give way to the Sandboxes.
+    time.sleep(STEADY_AFTER_SECONDS + 2 * DEFAULT_INTERVAL_SECONDS)
 
     for number in range(24):
         sandboxes.apply(f"box-{number}", fleet.sandbox_spec() | GROWING)
