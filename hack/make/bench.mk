@@ -35,7 +35,7 @@ bench-scheduler: programs ## compare the scheduler sandberth with kube-scheduler
 	$(BENCH_SCHEDULER) --bed-node-cpu 8 --background 0-3 --cpu 100m --no-requests --output-dir build/scheduler/no-requests
 	$(BIN)/python -m tests.long.bench.scheduler_gate build/scheduler/*/bench.json
 
-bench-placement: programs ## compare placement with kube-scheduler's: images, load and sizes: build/placement.json (OPTIONS=--help)
+bench-placement: programs ## compare placement with kube-scheduler's: images, load and sizes: build/placement.json (25 minutes; SEED=1, OPTIONS=--help)
 	$(BIN)/python -m tests.long.bench.scorecard --seed $(SEED) $(OPTIONS)
 
 bench-memory: venv docker ## work lost to overcommitted memory on real kubelets, against plain Pods (an hour and 20 GiB; OPTIONS=--prepared, or --help)

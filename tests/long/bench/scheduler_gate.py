@@ -8,7 +8,7 @@ from statistics import median
 
 from tests.long.bench.gate import Medians, Verdict
 
-MAX_CV_RATIO = 0.25  # Runs give 0.06 to 0.13. Counting a Pod both by its size and by its usage gives 0.5.
+MAX_CV_RATIO = 0.25  # Runs give 0.09 to 0.13. Counting a Pod both by its size and by its usage gives 0.5.
 MIN_SPEED_RATIO = 0.65  # Runs give 0.77 to 0.96, so this catches only a loss of about a third.
 
 
