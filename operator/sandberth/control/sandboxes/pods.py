@@ -22,7 +22,9 @@ from sandberth.control.sandboxes.slowstarts import describe_slow_start, is_in_or
 from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.work import Work
+from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.volumes import waits_for_own_volume
+from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
@@ -169,13 +171,15 @@ class Pods:
             timer.stop()
             return await self._update_status(work, pod)
         if await waits_for_own_volume(self._state, work.sandbox.spec, pod):
-            timer.stop()
             return await self._wait_for_volume(work, pod)
         return await self._follow_refused(work, pod)
 
     async def _follow_refused(self, work: Work, pod: PodFacts) -> Result:
         if await self._may_move_at_once(work, pod):
             return await self._give_up_node(work, pod, f"kube-scheduler refused it: {pod.unschedulable}")
+        return await self._give_up_node_when_due(work, pod)
+
+    async def _give_up_node_when_due(self, work: Work, pod: PodFacts) -> Result:
         limit = self._state.settings.unschedulable_after_seconds
         since_s = work.notes.pod.unschedulable.start(pod.uid, work.now_s)
         seconds_left = since_s + limit - work.now_s
@@ -189,7 +193,19 @@ class Pods:
         seconds_left = _REPORT_UNBOUND_AFTER_SECONDS - _track_age_seconds(work, pod)
         if seconds_left > 0 and work.status.phase is Phase.STARTING:
             return Result(seconds_left)
+        if await self._should_leave_volume(work, pod):
+            return await self._give_up_node_when_due(work, pod)
+        work.notes.pod.unschedulable.stop()
         return min(Result(_VOLUME_POLL_SECONDS), await self._update_status(work, pod))
+
+    async def _should_leave_volume(self, work: Work, pod: PodFacts) -> bool:
+        """Return whether a Pod's node no longer suits it, as after a taint, while another has room."""
+        validated = await Validator(self._state).validate(work.sandbox)
+        requirements = validated.requirements
+        node = self._state.fleet.by_name(pod.node_name)
+        if requirements is None or node is None or admits(node, requirements):
+            return False
+        return await self._failed_starts.has_another_node(work, pod, with_room=True)
 
     async def _may_move_at_once(self, work: Work, pod: PodFacts) -> bool:
         """Return whether to give up a node that kube-scheduler has rejected, without waiting for its next try.

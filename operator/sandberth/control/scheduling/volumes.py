@@ -9,11 +9,9 @@ from http import HTTPStatus
 from typing import Any
 
 from sandberth.control.cache.cluster import State
-from sandberth.core.nodes.facts import NodeFacts
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.paths import claim_path, pod_path
+from sandberth.kube.api.paths import claim_path
 from sandberth.kube.podbuilding.template import ephemeral_claims
-from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import SandboxSpec
 
@@ -31,19 +29,12 @@ async def waits_for_own_volume(state: State, spec: SandboxSpec, pod: PodFacts) -
         claim = await get_if_permitted(state, claim_path(pod.namespace, name))
         if claim.get("spec", {}).get("volumeName"):
             continue
-        if is_refused_for_volume:
-            return True
+        # With a selected node, kube-scheduler has accepted the Pod since it refused it.
         annotations = claim.get("metadata", {}).get("annotations") or {}
-        if _SELECTED_NODE_ANNOTATION in annotations:
-            # kube-scheduler has accepted the Pod, so the refusal is an older one, unless the node has changed since.
-            return await _suits(state, node.facts, pod)
+        if is_refused_for_volume or _SELECTED_NODE_ANNOTATION in annotations:
+            return True
     # If its own claims are bound, a refusal that names none is about a shared one.
     return is_refused_for_volume and not _WAITS_FOR_UNNAMED_CLAIM.search(pod.unschedulable or "")
-
-
-async def _suits(state: State, node: NodeFacts, pod: PodFacts) -> bool:
-    stored = await state.api.get(pod_path(pod.namespace, pod.name))  # The cache lacks its tolerations and selectors.
-    return stored is not None and constraints_of(stored["spec"]).rejection(node) is None
 
 
 def is_refused_for_own_volume(spec: SandboxSpec, pod: PodFacts) -> bool:

@@ -453,21 +453,30 @@ async def test_pod_with_its_own_volume_is_replaced_if_it_waits_for_something_els
     assert "delete" in harness.api.verbs()
 
 
-@pytest.mark.parametrize(
-    ("change", "leaves"),
-    [
-        ({"cordoned": True}, True),
-        ({"taints": (Taint("node.kubernetes.io/disk-pressure", "", "NoSchedule"),)}, True),
-        ({"taints": (Taint("tolerated", "", "NoSchedule"),)}, False),
-    ],
-)
-async def test_pod_that_waits_for_its_own_volume_leaves_a_node_that_no_longer_suits_it(harness, change, leaves):
-    uid = await start_with_own_volume(harness, "0/2 nodes are available", ORDERED)
-    harness.pod()["spec"]["tolerations"] = [{"key": "tolerated", "operator": "Exists"}]  # As admission might add it.
-    harness.state.fleet.observe_node(a_node(harness.state.pod_of(uid).node_name, **change))
+async def test_pod_that_waits_for_its_own_volume_leaves_a_node_that_is_cordoned(harness):
+    uid = await start_with_own_volume(harness, "1 node(s) were unschedulable", ORDERED)
+    harness.state.fleet.observe_node(a_node(harness.state.pod_of(uid).node_name, cordoned=True))
 
     for _ in range(2):
         harness.now_s += 31
+        await harness.step(uid, times=2)
+
+    assert "delete" in harness.api.verbs()
+
+
+@pytest.mark.parametrize("refusal", [NO_CLAIM_YET, ANTI_AFFINITY])
+@pytest.mark.parametrize(("nodes", "taint_seconds", "leaves"), [("ab", 60, True), ("ab", 20, False), ("a", 60, False)])
+async def test_pod_that_waits_for_its_own_volume_leaves_a_lasting_taint_for_another_node(
+    refusal, nodes, taint_seconds, leaves
+):
+    harness = Harness(a_fleet(*map(a_node, nodes)))
+    uid = await start_with_own_volume(harness, refusal, ORDERED)
+    node = chosen(harness)
+    taint = Taint("node.kubernetes.io/disk-pressure", "", "NoSchedule")
+
+    for seconds in range(0, 60, 10):
+        harness.state.fleet.observe_node(a_node(node, taints=(taint,) if seconds < taint_seconds else ()))
+        harness.now_s += 10
         await harness.step(uid, times=2)
 
     assert ("delete" in harness.api.verbs()) is leaves
