@@ -22,6 +22,7 @@ from sandberth.control.nodes.rounds import Round
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.fleet import Node
 from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.retries import retry_after_seconds
 from sandberth.kube.resources.objects import utc
 
 LOG = logging.getLogger(__name__)
@@ -163,6 +164,6 @@ class NodeStatusWriter:
             else:
                 LOG.info("The status of NodeCapacity %s was not written: %s", node.facts.name, error)
                 self._failed.add(uid)
-                if not is_retry:
+                if not is_retry and not retry_after_seconds(error):
                     self._urgent.add(uid)
             return True

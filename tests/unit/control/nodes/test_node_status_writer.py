@@ -157,6 +157,19 @@ async def test_write_that_fails_once_is_repeated_at_once():
 
 
 @in_virtual_time
+async def test_throttled_write_is_left_to_the_next_round():
+    async with busy_cluster(40) as busy:
+        busy.patch.side_effect = ApiError(429, "TooManyRequests", "", retry_after_seconds=5)
+        busy.patch.reset_mock()
+
+        for node in busy.nodes:
+            busy.cluster.set_node_settings(node, unschedulable=True)
+        await asyncio.sleep(1)
+
+        assert 40 <= busy.patch.call_count <= 50
+
+
+@in_virtual_time
 async def test_failing_writes_are_not_repeated_with_every_change_of_a_pod():
     async with busy_cluster() as busy:
         busy.patch.side_effect = ApiError(429, "TooManyRequests", "")
