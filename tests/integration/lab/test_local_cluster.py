@@ -227,6 +227,46 @@ def test_deletion_of_a_simulated_pod_takes_as_long_as_its_annotation_says(local_
     wait_for(lambda: read(local_cluster, f"{PODS}/slow") is None, 60)
 
 
+def interrupt_deletion(local_cluster, name):
+    """Leave a Pod with a grace period of 0, by denying the second of the two steps in which it is deleted."""
+    group = "/apis/admissionregistration.k8s.io/v1"
+    rule = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["DELETE"]}
+    policy = {
+        "matchConstraints": {"resourceRules": [rule | {"resourceNames": [name]}]},
+        "matchConditions": [{"name": "test", "expression": "request.userInfo.username != 'kwok'"}],
+        # Dry runs are denied too, to show when the policy is in force.
+        "validations": [{"expression": "!request.dryRun && !has(oldObject.metadata.deletionTimestamp)"}],
+    }
+    binding = {"policyName": name, "validationActions": ["Deny"]}
+    with local_cluster.api() as api:
+        api.post(f"{group}/validatingadmissionpolicies", {"metadata": {"name": name}, "spec": policy})
+        api.post(f"{group}/validatingadmissionpolicybindings", {"metadata": {"name": name}, "spec": binding})
+
+    def is_denied(option):
+        return "denied" in kubectl(local_cluster, local_cluster.kubeconfig, "delete", "pod", name, option).stderr
+
+    wait_for(lambda: is_denied("--dry-run=server"), 60)
+    assert is_denied("--force")
+
+
+def test_kwok_completes_an_interrupted_deletion_but_spares_new_pods_with_the_names_of_deleted_ones(local_cluster):
+    # kwok keeps the timer of a deleted Pod only now and then, so this takes many.
+    replaced = {f"replaced-{number}" for number in range(150)}
+    with local_cluster.api() as api:
+        for name in replaced:
+            pod = a_pod(name, "node-2", **{PENDING: "true"})
+            api.post(PODS, pod)
+            api.request("DELETE", f"{PODS}/{name}?gracePeriodSeconds=0")
+            api.post(PODS, pod)
+    create_pod(local_cluster, a_pod("interrupted"))
+
+    interrupt_deletion(local_cluster, "interrupted")
+
+    wait_for(lambda: read(local_cluster, f"{PODS}/interrupted") is None, 60, "the last timer has run out")
+    existing = {pod["metadata"]["name"] for pod in read(local_cluster, PODS)["items"]}
+    assert replaced - existing == set()
+
+
 def test_node_added_to_the_local_cluster_has_the_requested_labels_and_taints(local_cluster: LocalCluster) -> None:
     taint = {"key": "example.com/special", "value": "yes", "effect": "NoSchedule"}
 

@@ -164,8 +164,9 @@ spec:
     durationFrom: {expressionFrom: '.metadata.annotations["kwok.sandberth.test/terminate-after"]'}
   next: {delete: true}
 ---
-# The API server itself removes a Pod without a grace period, unless that request is interrupted. kwok deletes by name,
-# so with a short delay it could delete the Pod's replacement before it sees that the Pod is gone.
+# The API server itself removes a Pod without a grace period, unless that request is interrupted. Any update then
+# completes it. `delete: true` could hit the Pod's replacement, because it goes by name, and kwok does not always cancel
+# the timer of a Pod that is gone.
 apiVersion: kwok.x-k8s.io/v1alpha1
 kind: Stage
 metadata: {name: pod-delete-left-over}
@@ -176,4 +177,10 @@ spec:
     - {key: .metadata.finalizers, operator: DoesNotExist}
     - {key: '.metadata.deletionGracePeriodSeconds | tostring', operator: In, values: ["0"]}
   delay: {durationMilliseconds: 5000}
-  next: {delete: true}
+  next:
+    patches:
+    - template: |
+        metadata:
+          resourceVersion: {{ .metadata.resourceVersion | Quote }}
+          annotations:
+            kwok.sandberth.test/left-over: {{ .metadata.resourceVersion | Quote }}
