@@ -149,21 +149,21 @@ class NodeStatusWriter:
             self.forget(uid)
             return False
         self._check(node, self._state.now_s())  # The histories must have seen what is written.
-        is_retry = uid in self._failed
         self._urgent.discard(uid)
-        self._failed.discard(uid)
         self._postponed.pop(uid, None)
         if node.account.optimistic.creates_in_progress:
             # The response to a create may change the node's load without a watch event.
             self.mark_pod_changed(uid, is_added_or_removed=False)
         try:
-            return await self._capacities.write_status(node, utc(self._state.wall_s()))
+            was_sent = await self._capacities.write_status(node, utc(self._state.wall_s()))
         except SandberthError as error:
             if isinstance(error, ApiError) and error.conflict:  # The reporter has just written.
                 self._urgent.add(uid)
             else:
                 LOG.info("The status of NodeCapacity %s was not written: %s", node.facts.name, error)
-                self._failed.add(uid)
-                if not is_retry and not retry_after_seconds(error):
+                if uid not in self._failed and not retry_after_seconds(error):
                     self._urgent.add(uid)
+                self._failed.add(uid)
             return True
+        self._failed.discard(uid)
+        return was_sent

@@ -1,8 +1,9 @@
 """Tests when the status of a NodeCapacity is written. Plain Pods stand in for most Sandboxes, as they cost less."""
 
 import asyncio
+from collections import defaultdict
 from contextlib import asynccontextmanager
-from itertools import count
+from itertools import count, cycle
 from random import Random
 from unittest import mock
 
@@ -167,6 +168,22 @@ async def test_throttled_write_is_left_to_the_next_round():
         await asyncio.sleep(1)
 
         assert 40 <= busy.patch.call_count <= 50
+
+
+@in_virtual_time
+async def test_conflict_between_failed_writes_earns_no_further_retry():
+    async with busy_cluster() as busy:
+        errors = defaultdict(lambda: cycle([ApiError(500, "InternalError", ""), ApiError(409, "Conflict", "")]))
+
+        def fail(node, *_):
+            raise next(errors[node])
+
+        busy.patch.side_effect = fail
+        busy.patch.reset_mock()
+
+        await busy.churn(100)
+
+        assert busy.patch.call_count <= 2 * 12 * len(errors)
 
 
 @in_virtual_time
