@@ -26,6 +26,7 @@ from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.volumes import waits_for_own_volume
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
+from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
 
@@ -193,7 +194,11 @@ class Pods:
         seconds_left = _REPORT_UNBOUND_AFTER_SECONDS - _track_age_seconds(work, pod)
         if seconds_left > 0 and work.status.phase is Phase.STARTING:
             return Result(seconds_left)
-        if await self._should_leave_volume(work, pod):
+        try:
+            should_leave = await self._should_leave_volume(work, pod)
+        except (ApiError, Unreachable):
+            should_leave = False  # The start deadline still applies, and the next poll asks again.
+        if should_leave:
             return await self._give_up_node_when_due(work, pod)
         work.notes.pod.unschedulable.stop()
         return min(Result(_VOLUME_POLL_SECONDS), await self._update_status(work, pod))

@@ -2,12 +2,14 @@
 
 from dataclasses import replace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from sandberth.control.scheduling.requirements import Validator
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.facts import Taint
-from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.paths import claim_path, volume_path
 from sandberth.kube.names import NODE_NAME_ANNOTATION, PlacedReason
 from tests.long.prove.sums import verify_sums
@@ -480,6 +482,17 @@ async def test_pod_that_waits_for_its_own_volume_leaves_a_lasting_taint_for_anot
         await harness.step(uid, times=2)
 
     assert ("delete" in harness.api.verbs()) is leaves
+
+
+@pytest.mark.parametrize("error", [ApiError(500, "InternalError", ""), Unreachable("GET", "", TimeoutError())])
+async def test_wait_for_a_volume_ends_at_the_deadline_although_other_volumes_cannot_be_read(harness, error):
+    uid = await start_with_own_volume(harness, NO_CLAIM_YET, ORDERED)
+
+    harness.now_s += 3600
+    with patch.object(Validator, "volumes", side_effect=error):
+        await harness.step(uid, times=2)
+
+    assert harness.status()["phase"] == "Failed"
 
 
 # --- Sandboxes with PersistentVolumeClaims ---
