@@ -17,7 +17,7 @@ from tests.long.autoscaler.workload import MAX_SECONDS, Workload, draw_jobs, sub
 from tests.long.chaos.figures import table
 
 SEEDS = (1, 2, 3)
-MAX_NODE_SECONDS_RATIO = 0.95  # Single seeds give 0.84 to 0.93, and their median up to 0.90.
+MAX_NODE_SECONDS_RATIO = 0.95  # Single seeds give 0.84 to 0.94, and their median up to 0.90.
 MAX_WAIT_RATIO = 1.25
 SHRINK_SECONDS = 180
 
