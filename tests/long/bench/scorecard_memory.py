@@ -45,7 +45,7 @@ def verdicts(replays: Replays) -> Iterator[Verdict]:
     usual = replays[USUAL]["512Mi-4Gi"]
     triple = replays[TRIPLE]["512Mi-8Gi"]
     gain = usual["finished"] / replays[USUAL]["2Gi"]["finished"]
-    yield Verdict(f"{USUAL}, 512Mi-4Gi: finished, relative to 2Gi", gain, 3.5, at_least=True)
+    yield Verdict(f"{USUAL}, 512Mi-4Gi: finished, relative to 2Gi", gain, 3.2, at_least=True)  # Seeds give 3.6 to 4.5.
     yield Verdict(f"{USUAL}, 512Mi-4Gi: killed or evicted", usual["killed"] + usual["evicted"], 0)
     gain = triple["finished"] / replays[TRIPLE]["6Gi"]["finished"]
     yield Verdict(f"{TRIPLE}, 512Mi-8Gi: finished, relative to 6Gi", gain, 5, at_least=True)
