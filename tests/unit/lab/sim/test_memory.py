@@ -30,6 +30,7 @@ def test_two_memory_sizes_finish_several_times_as_many_agents_and_the_ceiling_pr
     replays = measure(1, {name: replace(WORKLOADS[name], traces=traces) for name in WORKLOADS})
 
     assert [str(verdict) for verdict in verdicts(replays) if not verdict.holds] == []
+    assert replays[USUAL]["512Mi-4Gi"]["finished"] >= 3.5 * replays[USUAL]["2Gi"]["finished"]
     assert replays[USUAL]["512Mi"]["killed_percent"] > 3
 
 
