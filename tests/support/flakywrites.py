@@ -1,4 +1,4 @@
-"""Lets writes to the virtual cluster's API server fail, or lose or delay their responses."""
+"""Lets writes to the virtual cluster's API server fail or be throttled, or lose or delay their responses."""
 
 import asyncio
 
@@ -15,13 +15,19 @@ WRITES = (
     "patch_pool_status",
 )
 MAX_DELAY_SECONDS = 5
+RETRY_AFTER_SECONDS = (1, 2, 4, 8)  # Flow control raises it while it keeps rejecting requests.
+
+
+def throttled(seconds):
+    return ApiError(429, "TooManyRequests", "later", retry_after_seconds=seconds)
 
 
 class FlakyWrites:
-    """`rate` is the share of writes that meet a fault."""
+    """`rate` is the share of writes that meet one of the `faults`."""
 
     def __init__(self, api, rng):
         self.rate = 0
+        self.faults = ["failed", "throttled", "lost", "late", "late"]
         self._api = api
         self._rng = rng
         for name in WRITES:
@@ -55,7 +61,10 @@ class FlakyWrites:
         async def send(*arguments, **keywords):
             if self._rng.random() >= self.rate:
                 return await write(*arguments, **keywords)
-            fault = self._rng.choice(["failed", "lost", "late", "late"])
+            fault = self._rng.choice(self.faults)
+            if fault == "throttled":
+                await asyncio.sleep(0.01)
+                raise throttled(self._rng.choice(RETRY_AFTER_SECONDS))
             if fault == "failed":
                 await asyncio.sleep(0.01)
                 raise ApiError(500, "InternalError", "etcdserver: leader changed")
