@@ -2,7 +2,7 @@
 
 1. No Pod is created or deleted, and no status is written. Only a pool may go on, at the pace of its `maxAge` or of its
    backoff after failed Pods. None may have needed its brake, which would hide a loop. The one stated limit is
-   that warm Pods which use more than expected can push each other from node to node.
+   that warm Pods which use more than expected can push those beside them from node to node.
 2. Each replica's ledger holds exactly the Pods that have not ended.
 3. A Sandbox that can start nowhere has ended, unless no node has room for it.
 4. No controller has raised an unexpected exception.
@@ -44,10 +44,23 @@ class ChangeLog:
         self.by_owner = defaultdict(list)
         self.names = {}
         self.with_failed_pods = set()
-        self.has_underestimated_pool = False
+        self.underestimated_pools = set()
+        self._nodes_by_pool = defaultdict(set)
         self._api = api
         self._pod_uids = {pod.uid for pod in api.pods.values()}
         api.watchers.append(self._observe)
+        api.pod_watchers.append(self._note_node)
+        for pod in api.pods.values():
+            self._note_node(pod)
+
+    def may_be_pushed(self, pool_uid):
+        """Return whether a pool has shared a node with one whose Pods use more than expected, which may be itself."""
+        nodes = self._nodes_by_pool[pool_uid]
+        return any(nodes & self._nodes_by_pool[uid] for uid in self.underestimated_pools)
+
+    def _note_node(self, pod):
+        if pod.warm is not None and pod.node_name:
+            self._nodes_by_pool[pod.warm.pool_uid].add(pod.node_name)
 
     def _observe(self, path, body, deleted):
         metadata = body["metadata"]
@@ -79,7 +92,7 @@ async def assert_comes_to_rest(cluster):
         seconds = now_s() - log.began_s
         assert not any(replica.unexpected_exceptions for replica in cluster.all_replicas), "a controller has raised"
         assert not cluster.ownership.ready_without_pod, "they were Ready in a Pod that they did not own"
-        log.has_underestimated_pool |= _has_underestimated_pool(cluster)
+        log.underestimated_pools.update(_underestimated_pools(cluster))
         assert not (braked := list(_needs_of_the_brake(cluster, log))), braked
         assert not (loops := list(_loops(cluster, log, seconds))), loops
         if seconds < QUIET_SECONDS:
@@ -90,7 +103,7 @@ async def assert_comes_to_rest(cluster):
         assert seconds < MAX_SECONDS, problems
 
 
-def _has_underestimated_pool(cluster):
+def _underestimated_pools(cluster):
     fleet = cluster.leader.state.fleet
     for pod in cluster.api.pods.values():
         allocation = fleet.ledger.pod(pod.uid)
@@ -101,13 +114,12 @@ def _has_underestimated_pool(cluster):
         for resource in RESOURCES:
             expected = fleet.usage.estimate(resource, usage.profile).expected
             if usage.measured.get(resource, 0) > MIN_UNDERESTIMATE * expected:
-                return True
-    return False
+                yield pod.warm.pool_uid
 
 
 def _needs_of_the_brake(cluster, log):
-    for reason, message in cluster.api.pool_conditions:
-        is_stated_limit = log.has_underestimated_pool and "ceiling" in message
+    for uid, reason, message in cluster.api.pool_conditions:
+        is_stated_limit = log.may_be_pushed(uid) and "ceiling" in message
         if reason == "Churning" and not is_stated_limit:
             yield f"loop: {message}"
 
@@ -126,7 +138,7 @@ def _regular_creates(cluster, log, pool, seconds):
     if pool.uid in log.with_failed_pods:
         tries = len(cluster.reporters) + 1  # One on each node, and one with unbound Pods.
         rounds += tries * ceil(seconds / MIN_POOL_BACKOFF_SECONDS)
-    if log.has_underestimated_pool:
+    if log.may_be_pushed(pool.uid):
         rounds += ceil(seconds / MIN_POOL_BACKOFF_SECONDS)
     return int(rounds and (rounds + 1) * pool.spec.ready)
 

@@ -119,6 +119,28 @@ def test_outdated_warm_pods_stay_claimable_until_their_replacements_are_ready(sa
     assert [pod["spec"]["containers"][0]["image"] for pod in pool.full().pods().values()] == ["alpine"] * 5
 
 
+def test_claims_during_a_renewal_get_current_pods_and_leave_the_stock(sandboxes, objects, namespace):
+    metadata = {"annotations": simulate(pending="true")}
+    pool = Pool(objects, namespace, metadata=metadata, ready=3)
+
+    def start_next_pod():
+        name, *_ = wait_for(lambda: [name for name, pod in pool.pods().items() if pod["status"]["phase"] == "Pending"])
+        objects.patch("Pod", name, {"metadata": {"annotations": dict.fromkeys(metadata["annotations"])}}, namespace)
+        wait_for(lambda: sandboxes.pod(name)["status"]["phase"] == "Running")
+        return name
+
+    for _ in range(3):
+        start_next_pod()
+    pool.full().patch(template={"metadata": {"annotations": {names.RESTARTED_ANNOTATION: "now"}}})
+
+    for name in ("first", "second", "third"):
+        current = start_next_pod()
+        pool.shows(ready=3, outdated=2)
+        sandboxes.apply(name, metadata=metadata)
+        assert settled_pod(sandboxes, name)["metadata"]["name"] == current
+        pool.shows(ready=2, outdated=2)
+
+
 def test_pool_replaces_its_warm_pods_after_a_template_change_even_if_their_node_is_full(node_group, objects, namespace):
     node = node_group.add_node(memory="2Gi")
     pool = Pool(objects, namespace, on(node_group), ready=2).full()

@@ -8,6 +8,7 @@ from sandberth.control.pools.probation import churning_problem
 from sandberth.kube import names
 from sandberth.kube.names import PoolReason
 from sandberth.kube.resources.objects import next_condition, utc
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandboxpool import PoolStatus, SandboxPool, UnreadablePool
 
 WRITE_INTERVAL_SECONDS = 1.0
@@ -74,7 +75,8 @@ def _summary(notes: PoolNotes, inventory: Inventory) -> PoolProblem:  # noqa: PL
         return PoolProblem(PoolReason.FULL, "")
     if notes.brake.is_engaged:
         return churning_problem(notes.brake)
-    failure = _first_start_problem(inventory) or notes.backoff.pod_failure
+    able_to_start = [pod for pod in inventory.starting if pod.uid not in inventory.awaiting_volume]
+    failure = _first_problem(able_to_start) or notes.backoff.pod_failure
     if failure:
         return PoolProblem(PoolReason.PODS_FAILING, failure)
     if problem is not None:
@@ -83,11 +85,12 @@ def _summary(notes: PoolNotes, inventory: Inventory) -> PoolProblem:  # noqa: PL
         return PoolProblem(
             PoolReason.REPLACING, "Pods of an earlier template, or older than maxAge, are being replaced"
         )
-    return PoolProblem(PoolReason.FILLING, "")
+    awaiting_volume = [pod for pod in inventory.starting if pod.uid in inventory.awaiting_volume]
+    return PoolProblem(PoolReason.FILLING, _first_problem(awaiting_volume))
 
 
-def _first_start_problem(inventory: Inventory) -> str:
-    for pod in inventory.starting:
+def _first_problem(pods: list[PodFacts]) -> str:
+    for pod in pods:
         if problem := problem_of(pod):
             return f"Pod {pod.name}: {problem}"
     return ""

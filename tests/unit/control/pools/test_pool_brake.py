@@ -135,7 +135,7 @@ async def unbraked_cluster(nodes="abc", *, after=None, start_seconds=1):
             cluster.add_node(name)
         yield cluster
         assert cluster.api.pods_created > 30, "the pool has hardly been used"
-        assert "Churning" not in {reason for reason, _ in cluster.api.pool_conditions}
+        assert "Churning" not in {reason for _, reason, _ in cluster.api.pool_conditions}
 
 
 async def claim_steadily(cluster, *, gap_seconds, life_seconds, count):
