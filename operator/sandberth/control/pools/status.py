@@ -81,12 +81,11 @@ def _summary(notes: PoolNotes, inventory: Inventory) -> PoolProblem:  # noqa: PL
         return PoolProblem(PoolReason.PODS_FAILING, failure)
     if problem is not None:
         return problem
+    volume_wait = _first_problem(inventory.starting)
     if inventory.outdated:
-        return PoolProblem(
-            PoolReason.REPLACING, "Pods of an earlier template, or older than maxAge, are being replaced"
-        )
-    awaiting_volume = [pod for pod in inventory.starting if pod.uid in inventory.awaiting_volume]
-    return PoolProblem(PoolReason.FILLING, _first_problem(awaiting_volume))
+        message = volume_wait or "Pods of an earlier template, or older than maxAge, are being replaced"
+        return PoolProblem(PoolReason.REPLACING, message)
+    return PoolProblem(PoolReason.FILLING, volume_wait)
 
 
 def _first_problem(pods: list[PodFacts]) -> str:

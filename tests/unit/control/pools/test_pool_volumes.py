@@ -26,6 +26,20 @@ async def test_pool_whose_pod_waits_for_its_volume_is_filling_until_the_start_de
     assert NO_CLAIM_YET.format(name) in harness.ready_condition()["message"]
 
 
+async def test_pool_names_the_volume_that_a_replacement_waits_for():
+    harness = PoolHarness()
+    await harness.add_ready_pod()
+    harness.apply_pool(with_pod_spec(volumes=VOLUMES))
+    await harness.reconcile_pool(after_seconds=2)
+    _, name = harness.created()
+    mark_unschedulable(harness, NO_CLAIM_YET.format(name), name=name)
+
+    await harness.reconcile_pool(after_seconds=2)
+
+    assert harness.ready_condition()["reason"] == "Replacing"
+    assert NO_CLAIM_YET.format(name) in harness.ready_condition()["message"]
+
+
 @pytest.mark.parametrize("has_claim", [False, True])
 async def test_warm_pod_gives_way_to_a_pod_only_while_its_claim_is_missing(has_claim):
     harness = PoolHarness()
