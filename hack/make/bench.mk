@@ -41,7 +41,7 @@ bench-placement: programs ## compare placement with kube-scheduler's: images, lo
 bench-memory: venv docker ## work lost to overcommitted memory on real kubelets, against plain Pods (an hour and 20 GiB; OPTIONS=--prepared, or --help)
 	$(BIN)/python -m tests.long.bench.memory --seed $(SEED) $(OPTIONS)
 
-bench-backlog: programs ## 5,000 Sandboxes wait in 500 namespaces: time until freed capacity and new nodes are used, and CPU (OPTIONS=--help)
+bench-backlog: programs ## thousands of Sandboxes wait: how soon freed capacity and new nodes are used, and a steady drain against plain Pods (OPTIONS=--help)
 	$(BIN)/python -m tests.long.bench.backlog $(OPTIONS)
 
 bench-steady: programs ## what a full cluster costs its control plane, at rest and in steady operation, against plain Pods (10 minutes; OPTIONS=--help)
