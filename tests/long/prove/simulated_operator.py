@@ -108,7 +108,7 @@ class SimulatedOperator:
             suppress_requeue=lambda _: nullcontext(),
             now_s=lambda: self.now_s,
         )
-        self.binder = Binder(cast("State", state), lambda: None)
+        self.binder = Binder(cast("State", state), lambda _: None)
         self._handlers = EventHandlers(cast("State", state))
         self.pods.subscribe(self._pod_changed)
 

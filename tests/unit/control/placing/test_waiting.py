@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sandberth.control.queue import unschedulable
+from sandberth.control.queue import pacing
 from sandberth.control.queue.lineup import Ticket
 from sandberth.control.queue.unschedulable import NodeQueue
 
@@ -16,7 +16,13 @@ def ticket(uid, namespace="team"):
 
 
 def rules(precedence=lambda *_: 0, labels_of=lambda _: ()):
-    return SimpleNamespace(precedence=precedence, precedence_inputs=tuple, labels_of=labels_of, uncovered=lambda *_: ())
+    return SimpleNamespace(
+        precedence=precedence,
+        precedence_inputs=tuple,
+        labels_of=labels_of,
+        uncovered=lambda *_: (),
+        may_fit=lambda *_: False,
+    )
 
 
 @pytest.fixture
@@ -171,7 +177,7 @@ def test_waiting_sandboxes_are_retried_in_order_of_priority_and_then_of_age(retr
 async def test_sandbox_blocked_by_room_reserved_for_another_is_retried_on_a_timer_or_when_the_other_stops_waiting(
     cause, monkeypatch
 ):
-    monkeypatch.setattr(unschedulable, "_RECHECK_SECONDS", 0.0 if cause == "time passes" else 3600.0)
+    monkeypatch.setattr(pacing, "_RECHECK_SECONDS", 0.0 if cause == "time passes" else 3600.0)
     retried = asyncio.Queue()
     waiting = NodeQueue(retried.put_nowait, rules())
     waiting.add(ticket("a-blocked"), "small")
