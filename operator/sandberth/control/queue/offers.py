@@ -8,13 +8,16 @@ from collections.abc import Collection, Container, Hashable
 from heapq import merge
 from typing import Generic, Protocol, TypeVar
 
-from sandberth.control.queue.lineup import Lineup, OrderRules
+from sandberth.control.queue.lineup import Label, Lineup, OrderRules
 
 G = TypeVar("G", bound=Hashable)
 G_contra = TypeVar("G_contra", bound=Hashable, contravariant=True)
 
 
 class OfferRules(OrderRules[G_contra], Protocol[G_contra]):
+    def labels_on(self, node_names: Collection[str]) -> set[Label]:
+        """Return the labels that any of these nodes has."""
+
     def may_fit(self, group: G_contra, node_name: str) -> bool:
         """Return whether a node has enough unreserved room. This is quick, and ignores the other rules."""
 
@@ -47,12 +50,12 @@ class Offers(Generic[G]):
         return list(dict.fromkeys(new_recipients))
 
     def _first_fitting_heads(self, node_names: Collection[str]) -> dict[str, str]:
-        """Return their UIDs by the name of the node. Heads are costly to find, so the quick check comes first."""
-        may_fit = self._rules.may_fit
-        lines = self._lineup.lines.values()
-        nodes_left = {name for name in node_names if any(may_fit(line.group, name) for line in lines)}
-        if not nodes_left:
+        """Return their UIDs by the name of the node. Heads are costly to find, so the quick checks come first."""
+        if not node_names:
             return {}
+        may_fit = self._rules.may_fit
+        lines = self._lineup.lines_for(self._rules.labels_on(node_names))
+        nodes_left = {name for name in node_names if any(may_fit(line.group, name) for line in lines)}
         fitting_lines = [line for line in lines if any(may_fit(line.group, name) for name in nodes_left)]
         found = {}
         for head in merge(*self._lineup.heads_by_line(fitting_lines)):

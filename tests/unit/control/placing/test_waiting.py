@@ -16,13 +16,7 @@ def ticket(uid, namespace="team"):
 
 
 def rules(precedence=lambda *_: 0, labels_of=lambda _: ()):
-    return SimpleNamespace(
-        precedence=precedence,
-        precedence_inputs=tuple,
-        labels_of=labels_of,
-        uncovered=lambda *_: (),
-        may_fit=lambda *_: False,
-    )
+    return SimpleNamespace(precedence=precedence, precedence_inputs=tuple, labels_of=labels_of, uncovered=lambda *_: ())
 
 
 @pytest.fixture
