@@ -95,3 +95,32 @@ async def test_round_finds_within_seconds_what_an_offer_has_overlooked():
         await asyncio.sleep(5.5)
 
         assert placed(cluster) == ["box"]
+
+
+@in_virtual_time
+async def test_room_that_a_round_has_found_is_filled_at_once_although_another_node_is_kept():
+    def on(node, memory):
+        return a_spec(memory=memory) | {"placement": {"nodeSelector": {"name": node}}}
+
+    async with virtual_cluster() as cluster:
+        cluster.set_node_settings("b", maxSandboxes=0)
+        cluster.add_node("a")
+        cluster.add_node("b")
+        cluster.submit("ops", "stays", on("a", "8Gi"))
+        cluster.submit("ops", "ends", on("a", "8Gi"))
+        await asyncio.sleep(3)
+        add_sizes_that_never_fit(cluster)
+        cluster.submit("big", "large", on("a", "16Gi"))
+        await asyncio.sleep(1)
+        for namespace in "xy":
+            cluster.submit(namespace, "held-back", on("a", "2Gi"))
+            for number in range(5):
+                cluster.submit(namespace, f"box-{number}", on("b", "128Mi"))
+        await asyncio.sleep(30)
+        cluster.delete("ops", "ends")
+        await asyncio.sleep(7)
+
+        cluster.set_node_settings("b")
+        await asyncio.sleep(1)
+
+        assert len(cluster.pods_on("b")) == 10
