@@ -35,8 +35,8 @@ class Offers(Generic[G]):
     def open(self, node_name: str) -> None:
         self._recipients[node_name] = None
 
-    def is_recipient(self, uid: str) -> bool:
-        return uid in self._recipients.values()
+    def has_recipient_among(self, uids: set[str]) -> bool:
+        return not uids.isdisjoint(self._recipients.values())
 
     def advance(self, undecided: Container[str | None]) -> list[str]:
         """Pass on the offers, except those of `undecided` recipients. Return the UIDs of the new ones, in order."""

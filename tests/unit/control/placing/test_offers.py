@@ -124,3 +124,21 @@ async def test_room_that_a_round_has_found_is_filled_at_once_although_another_no
         await asyncio.sleep(1)
 
         assert len(cluster.pods_on("b")) == 10
+
+
+@in_virtual_time
+async def test_freed_room_does_not_wait_for_the_rest_of_a_round():
+    async with virtual_cluster() as cluster:
+        add_sizes_that_never_fit(cluster)
+        cluster.submit("far", "box", a_spec())
+        await asyncio.sleep(5)
+        queue = cluster.leader.sandboxes.waits.for_node
+        before = cluster.leader.metric(DECISIONS)
+        decisions = []
+        cluster.api.pod_watchers.append(lambda _: decisions.append(cluster.leader.metric(DECISIONS) - before))
+
+        queue.wake_soon()
+        cluster.add_node("a")
+        await asyncio.sleep(1)
+
+        assert decisions[0] < 5
