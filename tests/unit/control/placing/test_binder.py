@@ -124,3 +124,34 @@ async def test_terminating_sandbox_deletes_its_pod_even_if_the_pod_create_got_no
 
     assert [call["uid"] for verb, call in harness.api.calls if verb == "delete"] == [harness.pod()["metadata"]["uid"]]
     assert harness.status()["phase"] == "Terminating"
+
+
+@pytest.mark.parametrize(
+    ("reason", "message"),
+    [
+        ("", "insufficient quota to match these scopes: [{PriorityClass In [system-node-critical]}]"),
+        ("", "error matching scopes of quota q, err: failed to parse and convert selector"),
+        ("", "pod tolerations (possibly merged with namespace default tolerations) conflict with its cluster"),
+        ("", "invalid selector: [zone]"),
+        ("InternalError", 'Internal error occurred: strict decoding error: unknown field "spec.x"'),
+        ("InternalError", "Internal error occurred: json: cannot unmarshal number into Go struct field"),
+        ("InternalError", "Internal error occurred: quantities must match the regular expression"),
+    ],
+)
+async def test_reservation_is_released_if_admission_refuses_with_500(harness, reason, message):
+    harness.api.refusals = [ApiError(500, reason, message)]
+
+    await harness.step(harness.apply())
+
+    assert (placed(harness)["reason"], held_cpu(harness)) == (PlacedReason.REFUSED_BY_POLICY, 0)
+    assert message in placed(harness)["message"]
+
+
+@pytest.mark.parametrize("message", ["etcdserver: request timed out", 'lost the response for "invalid selector: [a]"'])
+async def test_reservation_is_kept_after_any_other_500(harness, message):
+    harness.api.refusals = [ApiError(500, "", message)]
+
+    await harness.step(harness.apply())
+
+    assert harness.api.verbs().count("create") == 1
+    assert held_cpu(harness) == 1000
