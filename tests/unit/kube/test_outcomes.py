@@ -52,6 +52,8 @@ def test_pod_create_without_a_response_has_an_unknown_outcome() -> None:
             PlacedReason.REFUSED_BY_POLICY,
         ),
         (400, "BadRequest", 'admission webhook "w" denied the request: no', PlacedReason.REFUSED_BY_POLICY),
+        (403, "Invalid", "policy 'p' with binding 'b' denied request: no such key", PlacedReason.REFUSED_BY_POLICY),
+        (422, "Invalid", 'Pod "a" is invalid: Invalid value: "denied request"', PlacedReason.INVALID_POD),
     ],
 )
 def test_placed_condition_of_a_sandbox_says_why_the_api_server_rejected_its_pod(
