@@ -3,7 +3,14 @@
 import pytest
 
 from sandberth.core.quantity import QuantityError
-from sandberth.core.requests import Amounts, ContainerResources, PodShape, RequestedPort, effective_requests
+from sandberth.core.requests import (
+    Amounts,
+    ContainerResources,
+    PodShape,
+    RequestedPort,
+    effective_requests,
+    within_limits,
+)
 from sandberth.core.resources import ZERO, Requests, Resources
 
 
@@ -130,6 +137,28 @@ def test_infeasible_container_resize_does_not_change_the_effective_requests() ->
     container = ContainerResources({"cpu": "64"}, allocated={"cpu": "1"}, actual={"cpu": "2"})
 
     assert effective_requests(PodShape([container], resize_is_infeasible=True)).cpu_millicores == 2000
+
+
+@pytest.mark.parametrize("level", ["container", "sidecar", "pod"])
+@pytest.mark.parametrize("limits", [amounts("2", "2Gi"), {"cpu": "2"}, {}], ids=["both", "only CPU", "none"])
+@pytest.mark.parametrize("refused_requests", [amounts("59", "59Gi"), amounts("60", "60Gi"), amounts("2", "2Gi")])
+def test_infeasible_resize_changes_neither_limits_nor_size(level, limits, refused_requests) -> None:
+    requests = amounts("1", "1Gi")
+    status = {"allocated": requests, "actual": requests, "actual_limits": limits}
+    declared = Resources(100_000, 100 * 2**30)
+
+    def shape(spec, **fields):
+        if level == "pod":
+            return PodShape([ContainerResources()], **spec, **status, **fields)
+        if level == "sidecar":
+            return PodShape([], [ContainerResources(**spec, **status, is_sidecar=True)], **fields)
+        return PodShape([ContainerResources(**spec, **status)], **fields)
+
+    before = shape({"requests": requests, "limits": limits})
+    after = shape({"requests": refused_requests, "limits": amounts("60", "60Gi")}, resize_is_infeasible=True)
+
+    assert effective_requests(after) == effective_requests(before)
+    assert within_limits(declared, after) == within_limits(declared, before)
 
 
 @pytest.mark.parametrize(("wanted", "allocated", "actual"), [("3", "1", "2"), ("2", "3", "1"), ("1", "2", "3")])
