@@ -53,9 +53,10 @@ def with_template(pod):
     return {"podTemplate": {"spec": pod}}
 
 
-def render(folder, spec, **fields):
+def render(folder, spec, *, pool_fields=None, **fields):
     """Return by kind what Kustomize makes of a Job, and of a Sandbox and a pool with this spec."""
-    items = [sandbox_body("default", spec), pool_body("default", spec), JOB, *REFERENCED]
+    pool = pool_body("default", spec, **(pool_fields or {}))
+    items = [sandbox_body("default", spec), pool, JOB, *REFERENCED]
     kustomization = {
         "resources": ["objects.json"],
         "components": ["component"],
@@ -89,7 +90,7 @@ def test_image_volume_gets_the_new_tag(tmp_path):
     assert rendered["SandboxPool"]["spec"]["template"]["spec"] == expected
 
 
-@pytest.mark.parametrize(
+each_way_to_set_metadata = pytest.mark.parametrize(
     ("part", "fields"),
     [
         ("labels", {"labels": [{"pairs": {"team": "a"}, "includeTemplates": True}]}),
@@ -98,8 +99,32 @@ def test_image_volume_gets_the_new_tag(tmp_path):
         ("annotations", {"commonAnnotations": {"team": "a"}}),
     ],
 )
+
+
+@each_way_to_set_metadata
 def test_pool_template_gets_the_same_labels_and_annotations_as_a_sandbox(tmp_path, part, fields):
     rendered = render(tmp_path, with_image(POD), **fields)
 
     assert rendered["Sandbox"]["metadata"][part] == {"team": "a"}
     assert rendered["SandboxPool"]["spec"]["template"]["metadata"] == {part: {"team": "a"}}
+
+
+@each_way_to_set_metadata
+def test_overlay_replaces_the_value_in_a_pod_template(tmp_path, part, fields):
+    spec = {"podTemplate": {"metadata": {part: {"team": "old"}}}}
+
+    rendered = render(tmp_path, spec, **fields)
+
+    expected = {"podTemplate": {"metadata": {part: {"team": "a"}}}}
+    assert rendered["Sandbox"]["spec"] == expected
+    assert rendered["SandboxPool"]["spec"]["template"]["spec"] == expected
+
+
+@pytest.mark.parametrize(("option", "selected"), [("includeSelectors", "a"), ("includeTemplates", "old")])
+def test_pool_selector_changes_only_with_the_other_selectors(tmp_path, option, selected):
+    pool_fields = {"selector": {"matchLabels": {"team": "old"}}}
+    labels = [{"pairs": {"team": "a"}, option: True}]
+
+    rendered = render(tmp_path, with_image(POD), pool_fields=pool_fields, labels=labels)
+
+    assert rendered["SandboxPool"]["spec"]["selector"] == {"matchLabels": {"team": selected}}
