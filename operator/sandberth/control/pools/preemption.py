@@ -15,6 +15,7 @@ from typing import Protocol
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.pools.conflicts import Conflicts
+from sandberth.control.pools.deletes import delete_warm_pod
 from sandberth.control.pools.quotas import QuotaPreemption
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.telemetry.redaction import redact_error
@@ -153,7 +154,7 @@ class Preemption:
         """Delete a warm Pod without a grace period: nobody has used it, and many programs ignore SIGTERM."""
         async with self._deletes:
             pod = self._state.warm.pods.get(uid)
-            if pod is not None and await self._state.api.delete_warm_pod(pod, at_once=True):
+            if pod is not None and await delete_warm_pod(self._state, pod, at_once=True):
                 self._deleted.add(uid)
                 self._state.metrics.pool_preempted.inc()
 

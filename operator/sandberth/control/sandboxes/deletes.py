@@ -3,10 +3,14 @@
 from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
+from sandberth.control.sandboxes.events import reference_to
 from sandberth.control.sandboxes.notes import NotesBySandbox, SandboxNotes
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.work import Work
+from sandberth.control.telemetry.events import InvolvedObject
+from sandberth.kube import names
+from sandberth.kube.api.errors import ApiError
 from sandberth.kube.resources.pods import PodFacts
 
 _RECHECK_SECONDS = 10.0  # In case the watch event for a changed Pod is late.
@@ -28,7 +32,7 @@ class Remover:
             return REQUEUE
         if only_if_unchanged:
             return await self._delete_as_seen(work.uid, pod)
-        await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid)
+        await self._delete(pod)
         self._note_deleted(work.notes, pod)
         return DONE
 
@@ -45,7 +49,7 @@ class Remover:
         has_failed_setup = pod.lacks_network and bool(pod.start_failure)
         # A node that is not ready may have started the Pod without reporting it.
         if has_failed_setup and is_node_ready:
-            await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version, at_once=True)
+            await self._delete(pod, pod.resource_version, at_once=True)
         return DONE
 
     async def remove_left_behind(self, uid: str, pod: PodFacts) -> Result:
@@ -59,10 +63,25 @@ class Remover:
 
         In a mass delete about half of the Pods have changed, because the garbage collector deletes them too.
         """
-        if not await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version):
+        if not await self._delete(pod, pod.resource_version):
             return Result(_RECHECK_SECONDS)
         self._note_deleted(self._notes.ensure(uid), pod)
         return DONE
+
+    async def _delete(self, pod: PodFacts, resource_version: int | None = None, *, at_once: bool = False) -> bool:
+        try:
+            return await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, resource_version, at_once=at_once)
+        except ApiError as error:
+            if error.is_definite_refusal or error.webhook_failed:
+                self._warn_of_refusal(pod, error)
+            raise
+
+    def _warn_of_refusal(self, pod: PodFacts, error: ApiError) -> None:
+        state = self._state
+        seen = state.stores.sandboxes.get(pod.owner_uid or "")
+        about = InvolvedObject("v1", "Pod", pod.namespace, pod.name, pod.uid) if seen is None else reference_to(seen)
+        message = f"Pod {pod.name} cannot be deleted: {error.message}"
+        state.events.record(state.metrics, state.now_s(), about, names.FAILED_DELETE, message)
 
     def _note_deleted(self, notes: SandboxNotes, pod: PodFacts) -> None:
         notes.deleted_pod_uid = pod.uid

@@ -84,7 +84,7 @@ class PreemptionPlan:
         account = self._fleet.nodes[uid].account
         leaving_pods = 0
         if account.warm:
-            leaving_pods = sum(1 for each in account.allocations.values() if each.pod_uid in self._leaving)
+            leaving_pods = sum(each.gives_way for each in account.allocations.values() if each.pod_uid in self._leaving)
         active_cpu = account.held_cpu - account.score.warm_cpu
         load = active_cpu / max(1, account.allocatable.cpu_millicores)
         return -leaving_pods, load
@@ -150,7 +150,7 @@ class PreemptionPlan:
 
     def _gives_way(self, allocation: Allocation, demand: Demand) -> bool:
         uid = allocation.pod_uid
-        return allocation.warm and uid is not None and self._priority_of(uid) <= demand.priority
+        return allocation.gives_way and uid is not None and self._priority_of(uid) <= demand.priority
 
     def _fits(self, node: Node, demand: Demand) -> bool:
         if demand.by_scheduler:
