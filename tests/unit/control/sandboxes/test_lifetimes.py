@@ -114,3 +114,14 @@ async def test_pod_loss_is_recorded_even_if_it_is_noticed_after_the_shutdown_tim
 
     assert harness.status()["phase"] == phase
     assert harness.api.verbs().count("create") == 1
+
+
+@pytest.mark.parametrize(("policy", "action"), [("Retain", "ended"), ("Delete", "deleted")])
+async def test_end_at_the_shutdown_time_is_logged_once(caplog, policy, action):
+    caplog.set_level("INFO", "sandberth")
+    harness = Harness()
+    uid = harness.apply(lifetime={"shutdownTime": "2020-01-01T00:00:00Z", "shutdownPolicy": policy})
+
+    await harness.step(uid, times=3)
+
+    assert caplog.text.count(f"Sandbox team/box: {action} at its shutdown time, 2020-01-01") == 1
