@@ -46,7 +46,7 @@ def with_sidecar(found, code):
         state = RUNNING
     elif main["state"] == MADE_UP:
         state = MADE_UP
-    elif phase == "Pending" or main["state"] == exited(128, "StartError"):
+    elif phase == "Pending" or "waiting" in main["state"] or main["state"] == exited(128, "StartError"):
         state = waiting("ContainerCreating")
     else:
         state = exited(code)

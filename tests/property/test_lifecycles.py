@@ -43,6 +43,7 @@ SPECS = {
     "cold": {},
     "warm": SPEC,
     "init": {"image": None, "podTemplate": {"spec": CONTAINERS | {"restartPolicy": "Always"}}},
+    "init once": {"image": None, "podTemplate": {"spec": CONTAINERS}},
     "retrying": {"image": None, "podTemplate": {"spec": {"containers": [RETRYING]}}},
 }
 CODES = st.sampled_from([0, 143])
@@ -55,6 +56,7 @@ class Life:
     uid: str = ""
     ran: bool = False
     main_ran: bool = False
+    check_ran: bool = False
     has_exited: bool = False  # Its program has, for good. A sidecar may still run.
     is_restarting: bool = False
     result: str = ""  # The phase that its program has earned by itself.
@@ -91,8 +93,12 @@ class Lifecycle(RuleBasedStateMachine):
         runs=st.booleans(),
         sidecar_code=st.sampled_from([None, None, 0, 143]),
         hand_over_fault=st.sampled_from([None, "lost", "lost, and the Pod is deleted"]),
+        has_check=st.booleans(),
     )
-    def apply(self, kind, recovery, error, *, loses_create, runs, sidecar_code=None, hand_over_fault=None):
+    def apply(
+        self, kind, recovery, error, *, loses_create, runs, sidecar_code=None, hand_over_fault=None, has_check=False
+    ):
+        self.has_check = has_check and kind != "warm"  # An injected init container.
         self.hand_over_fault = hand_over_fault
         self.kind = kind
         self.recovery = recovery
@@ -128,11 +134,6 @@ class Lifecycle(RuleBasedStateMachine):
                     metadata |= kubelet.deletion() | {"resourceVersion": self.api.next_version()}
             return is_deleted
 
-        def admit(pod):
-            pod["metadata"]["creationTimestamp"] = kubelet.BEGAN
-            if self.has_sidecar:
-                pod["spec"]["containers"].append({"name": "proxy", "image": "a"})
-
         async def patch_pod(pod, patch):
             patched = await self.first_leader.patch_pod(pod, patch)
             if "ownerReferences" not in patch["metadata"] or self.hand_over_fault is None:
@@ -151,7 +152,14 @@ class Lifecycle(RuleBasedStateMachine):
         self.api.delete_warm_pod = delete_warm_pod
         self.api.put_sandbox_status = put_status
         self.api.delete_pod = delete_pod
-        self.api.admit = admit
+        self.api.admit = self.admit
+
+    def admit(self, pod):
+        pod["metadata"]["creationTimestamp"] = kubelet.BEGAN
+        if self.has_sidecar:
+            pod["spec"]["containers"].append({"name": "proxy", "image": "a"})
+        if self.has_check:
+            pod["spec"]["initContainers"] = [{"name": "check"}, *pod["spec"].get("initContainers", ())]
 
     def start_standby(self):
         self.standby = Harness(a_fleet(*NODES), self.leader.state.metrics)
@@ -309,7 +317,7 @@ class Lifecycle(RuleBasedStateMachine):
     @rule(only_init=st.booleans())
     def start(self, only_init):
         self.life.ran = True
-        if self.kind == "init" and only_init:
+        if self.kind in {"init", "init once"} and only_init:
             self.report(kubelet.status("Pending", kubelet.waiting("PodInitializing"), kubelet.RUNNING))
         else:
             self.life.main_ran = True
@@ -324,6 +332,18 @@ class Lifecycle(RuleBasedStateMachine):
             self.report(kubelet.status("Failed", kubelet.exited(128, "StartError")))
         else:
             self.report(kubelet.status("Pending", kubelet.waiting("ErrImagePull")))
+
+    @precondition(lambda self: self.has_check and self.is_live() and not self.is_deleting())
+    @rule(fails=st.booleans())
+    def run_check(self, fails):
+        """If anything has run before, the node has rebooted, and its kubelet no longer knows that."""
+        self.life.check_ran = True
+        is_final = fails and self.kind != "init"
+        if is_final and not self.life.ran:
+            self.failed_starts += 1
+        check = {"name": "check", "state": kubelet.exited(126) if fails else kubelet.RUNNING}
+        phase = "Failed" if is_final else "Pending"
+        self.report(kubelet.status(phase, kubelet.waiting("PodInitializing"), initContainerStatuses=[check]))
 
     @precondition(lambda self: self.is_running() and not self.is_deleting())
     @rule(how=st.sampled_from(["success", "failure", "disk"]))
@@ -387,7 +407,7 @@ class Lifecycle(RuleBasedStateMachine):
     @precondition(is_live)
     @rule(code=CODES)
     def reject(self, code):
-        self.life.is_cleared = not self.life.ran
+        self.life.is_cleared = not self.life.ran and not self.life.check_ran
         is_hidden = self.phase() == "Running" and code == 0
         self.report(kubelet.rejected_then_exited_with_0() if is_hidden else kubelet.REJECTED)
 
@@ -427,7 +447,7 @@ class Lifecycle(RuleBasedStateMachine):
         if not self.is_deleting():
             self.change_metadata(**kubelet.deletion())
         if self.is_live():
-            self.life.is_cleared = not self.life.ran
+            self.life.is_cleared = not self.life.ran and not self.life.check_ran
             self.stop(code)
         elif self.phase() == "Running":
             self.stop_sidecar()
@@ -549,6 +569,36 @@ def test_promises_hold_beside_an_injected_sidecar(kind, step, phase, pods, sidec
 
     getattr(machine, step[0])(*step[1:])
     machine.settle()
+
+    machine.teardown()
+    assert (machine.leader.status()["phase"], machine.api.verbs().count("create")) == (phase, pods)
+
+
+NEW_LEADER = [("change_leader",), ("settle",)] * 2
+
+
+@pytest.mark.parametrize(
+    ("kind", "steps", "phase", "pods"),
+    [
+        ("cold", [], "Starting", 2),
+        ("cold", [("run_check", False), ("settle",), *NEW_LEADER], "Starting", 2),
+        ("init once", [("run_check", False), ("reconcile", 2, 1)], "Starting", 2),
+        ("init", [], "Starting", 1),
+        ("cold", [("start", False)], "Failed", 1),
+        ("init once", [("start", True)], "Failed", 1),
+        ("init once", [("start", True), ("reconcile", 2, 1), ("run_check", False), *NEW_LEADER], "Failed", 1),
+    ],
+    ids=str,
+)
+def test_failed_injected_init_container_gets_another_pod_only_if_nothing_of_the_sandbox_has_run(
+    kind, steps, phase, pods
+):
+    machine = Lifecycle()
+    machine.apply(kind, "Never", None, loses_create=False, runs=False, has_check=True)
+    for name, *arguments in steps:
+        getattr(machine, name)(*arguments)
+
+    machine.run_check(fails=True)
 
     machine.teardown()
     assert (machine.leader.status()["phase"], machine.api.verbs().count("create")) == (phase, pods)

@@ -6,7 +6,7 @@ from sandberth.control.pools.inventory import Inventory, problem_of
 from sandberth.control.pools.notes import PoolNotes, PoolProblem
 from sandberth.control.pools.probation import churning_problem
 from sandberth.kube import names
-from sandberth.kube.names import PoolReason
+from sandberth.kube.names import PlacedReason, PoolReason
 from sandberth.kube.resources.objects import next_condition, utc
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandboxpool import PoolStatus, SandboxPool, UnreadablePool
@@ -73,6 +73,8 @@ def _summary(notes: PoolNotes, inventory: Inventory) -> PoolProblem:  # noqa: PL
         return problem
     if len(inventory.ready) >= inventory.wanted:
         return PoolProblem(PoolReason.FULL, "")
+    if not inventory.max_new and not inventory.starting:
+        return PoolProblem(PlacedReason.REFUSED_BY_POLICY, inventory.delete_refusal)
     if notes.brake.is_engaged:
         return churning_problem(notes.brake)
     able_to_start = [pod for pod in inventory.starting if pod.uid not in inventory.awaiting_volume]

@@ -54,10 +54,10 @@ def with_history(pod: PodFacts, earlier: PodFacts | None) -> PodFacts:
     if earlier is None or earlier is pod or earlier.uid != pod.uid:
         return pod
     if earlier.terminal:
-        return with_runs(earlier, ran=pod.ran, main_ran=pod.main_ran)
+        return with_runs(earlier, ran=pod.ran, main_ran=pod.main_ran, own_init_ran=pod.own_init_ran)
     if earlier.exits:
         pod = replace(pod, exits=_merged_exits(pod, earlier))
-    return with_runs(pod, ran=earlier.ran, main_ran=earlier.main_ran)
+    return with_runs(pod, ran=earlier.ran, main_ran=earlier.main_ran, own_init_ran=earlier.own_init_ran)
 
 
 def _merged_exits(pod: PodFacts, earlier: PodFacts) -> tuple[FinalExit, ...]:
@@ -72,8 +72,10 @@ def _merged_exits(pod: PodFacts, earlier: PodFacts) -> tuple[FinalExit, ...]:
     return tuple(exits.values())
 
 
-def with_runs(pod: PodFacts, *, ran: bool, main_ran: bool) -> PodFacts:
+def with_runs(pod: PodFacts, *, ran: bool, main_ran: bool, own_init_ran: bool) -> PodFacts:
     """Add the runs that are known from elsewhere, and that the Pod does not show."""
+    if own_init_ran and not pod.own_init_ran:
+        pod = replace(pod, own_init_ran=True)
     if main_ran and not pod.main_ran:
         return replace(pod, ran=True, main_ran=True)
     if ran and not pod.ran:

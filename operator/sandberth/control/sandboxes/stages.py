@@ -8,9 +8,12 @@ next attempt begin, so every leader can tell a Sandbox that is new from one that
 from enum import Enum, auto
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from sandberth.control.sandboxes.history import with_history, with_runs, with_sidecars_ignored
 from sandberth.control.scheduling.attempt import Attempts
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
+from sandberth.kube.podbuilding.building import init_container_names
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox, SandboxStatus
 
@@ -48,12 +51,12 @@ def observe(sandbox: Sandbox, cached: PodFacts | None, history: PodFacts | None,
     """Return the attempt, given the Sandbox's Pod in the cache and what `history.py` remembers of its last one."""
     status = sandbox.status
     if cached is not None:
-        pod = _corrected(sandbox, with_history(cached, history))
+        pod = _corrected(sandbox, with_history(cached, history), attempts)
         stage = _stage_with_pod(sandbox, pod, attempts)
         return Attempt(stage, pod, pod_exists=True, is_behind_status=_is_behind(status, pod))
     last = None
     if history is not None and _belongs_to_this_attempt(sandbox, history):
-        last = _corrected(sandbox, history)
+        last = _corrected(sandbox, history, attempts)
     return Attempt(_stage_without_pod(sandbox, last, attempts), last)
 
 
@@ -109,11 +112,17 @@ def attempt_number(status: SandboxStatus, pod: PodFacts) -> int:
     return number if 1 <= number <= max_number else 1
 
 
-def _corrected(sandbox: Sandbox, pod: PodFacts) -> PodFacts:
+def _corrected(sandbox: Sandbox, pod: PodFacts, attempts: Attempts) -> PodFacts:
     status = sandbox.status
     if status.node_name is not None and status.placement is not None and status.attempt == attempt_number(status, pod):
-        # An earlier leader may have seen a run that the Pod no longer shows.
-        pod = with_runs(pod, ran=bool(status.placement.ran), main_ran=status.started_at is not None)
+        # An earlier leader may have seen a run that the Pod no longer shows. It has not recorded which init container
+        # that was, so a Sandbox that must not run twice assumes one of its own.
+        is_in_doubt = attempts.inherited_run == status.attempt and sandbox.spec.recovery == "Never"
+        own_init_ran = is_in_doubt and bool(init_container_names(sandbox.spec))
+        main_ran = status.started_at is not None
+        pod = with_runs(pod, ran=bool(status.placement.ran), main_ran=main_ran, own_init_ran=own_init_ran)
+    if pod.failed_before_own_containers:
+        return replace(pod, ran=False)
     return with_sidecars_ignored(pod, sandbox.spec)
 
 
@@ -123,6 +132,8 @@ def _is_closed(sandbox: Sandbox, pod: PodFacts) -> bool:
     number = attempt_number(status, pod)
     if status.node_name is not None or number > status.attempt:
         return False
+    if pod.failed_before_own_containers:
+        return True
     # A kubelet can start a Pod just as it is given up, and its attempt then goes on. An init container does not count
     # if the Sandbox may repeat it.
     has_started = pod.ran if sandbox.spec.recovery == "Never" else pod.main_ran

@@ -88,6 +88,7 @@ class Attempts:
     record: DecisionRecord | None = None
     warnings: tuple[str, ...] = ()  # The API server's warnings about the last created Pod.
     last_number: int = 0
+    inherited_run: int | None = None  # The attempt in which an earlier leader has seen an init container run.
     # The operator times the Pod's age itself, because creationTimestamp comes from another clock, the API server's.
     pod_age: PodTimer = field(default_factory=PodTimer)
     # How many Pod create requests the whole operator had in flight when this Pod was created.

@@ -96,7 +96,7 @@ def _scopes_of(pod: PodFacts) -> dict[str, str]:
         scopes["BestEffort"] = ""
     if pod.warm is not None and pod.warm.priority_class:
         scopes["PriorityClass"] = pod.warm.priority_class
-    if pod.anti_affinity_keys:
+    if pod.warm is not None and pod.warm.has_cross_namespace_affinity:
         scopes["CrossNamespacePodAffinity"] = ""
     return scopes
 

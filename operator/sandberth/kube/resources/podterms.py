@@ -35,6 +35,20 @@ class _Term(Slim):
     when_unsatisfiable: str = "DoNotSchedule"
 
 
+class _WeightedTerm(Slim):
+    pod_affinity_term: _Term
+
+
+class _Rules(Slim):
+    required_during_scheduling_ignored_during_execution: list[_Term] | None = None
+    preferred_during_scheduling_ignored_during_execution: list[_WeightedTerm] | None = None
+
+
+class _Affinity(Slim):
+    pod_affinity: _Rules | None = None
+    pod_anti_affinity: _Rules | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class PodTerm:
     """Selects other Pods. The rule applies to all nodes that have the same value of the label `topology_key`."""
@@ -75,6 +89,19 @@ def _all_anti_affinity(affinity: Any, namespace: str, labels: Mapping[str, str])
     rules = affinity.get("podAntiAffinity") if isinstance(affinity, Mapping) else None
     required = rules.get("requiredDuringSchedulingIgnoredDuringExecution") if isinstance(rules, Mapping) else None
     return _terms(required, namespace, labels)
+
+
+def crosses_namespaces(affinity: Any) -> bool:
+    """Return whether any term about other Pods, required or preferred, names or selects namespaces."""
+    try:
+        parsed = msgspec.convert(affinity or {}, _Affinity)
+    except msgspec.ValidationError:
+        return False
+    terms: list[_Term] = []
+    for rules in filter(None, (parsed.pod_affinity, parsed.pod_anti_affinity)):
+        terms += rules.required_during_scheduling_ignored_during_execution or ()
+        terms += (each.pod_affinity_term for each in rules.preferred_during_scheduling_ignored_during_execution or ())
+    return any(term.namespaces or term.namespace_selector is not None for term in terms)
 
 
 def spread_terms(spec: Mapping[str, Any], namespace: str, labels: Mapping[str, str]) -> list[PodTerm]:

@@ -58,3 +58,18 @@ async def test_failure_message_names_the_container_that_failed():
     await harness.step("uid-box")
 
     assert harness.status()["conditions"][1]["message"] == "container upload ended with exit code 3"
+
+
+@pytest.mark.parametrize(("in_status", "expected"), [(None, "2Gi"), ({"limits": {"memory": "1536Mi"}}, "1536Mi")])
+async def test_advice_after_an_oom_kill_quotes_the_limit_of_the_resized_pod(in_status, expected):
+    harness = Harness()
+    await harness.step(harness.apply())
+    harness.pod()["spec"]["containers"][0]["resources"]["limits"]["memory"] = "2Gi"
+    killed = {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}
+
+    harness.set_pod_status(
+        phase="Failed", containerStatuses=[{"name": "sandbox", "state": killed, "resources": in_status}]
+    )
+    await harness.step("uid-box")
+
+    assert f"its memory limit was {expected}," in harness.status()["conditions"][1]["message"]

@@ -33,7 +33,7 @@ INITIALIZING = a_pod(ran=True)
 RUNNING = a_running_pod(main_ran=True)
 FAILED = a_failed_pod()
 PINNED = a_pod(bound=False)
-UNBOUND = a_pod(bound=False, node_name="", unbound=Unbound({}, (), "", asks_for_node=False))
+UNBOUND = a_pod(bound=False, node_name="", unbound=Unbound({}, "", asks_for_node=False))
 REQUEST = OpenRequest(1, "box-uid.1", "node-1", {})
 
 

@@ -1,0 +1,143 @@
+"""Tests that a Pod which admission does not let the operator delete stops nothing else, and is named."""
+
+import asyncio
+
+import pytest
+
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import sandbox_path
+from tests.support.audit import assert_comes_to_rest
+from tests.support.virtualcluster import a_spec, slower_polls, virtual_cluster
+from tests.support.virtualtime import in_virtual_time
+
+DENIED = ApiError(422, "Invalid", "ValidatingAdmissionPolicy 'keep' with binding 'keep' denied request: protected")
+WEBHOOK_DOWN = ApiError(500, "InternalError", 'failed calling webhook "keep.example.com": connection refused')
+SPEC = a_spec(memory="4Gi")
+EXPIRED = {"lifetime": {"shutdownTime": "2020-01-01T00:00:00Z"}}
+
+
+@pytest.fixture(autouse=True)
+def _slower_polls():
+    with slower_polls():
+        yield
+
+
+class Policy:
+    """Refuses to delete the Pods whose names it `protects`."""
+
+    def __init__(self, api, protects, error=DENIED):
+        self.protects = protects
+        self.refusals = 0
+        self._error = error
+        self._delete = api.delete_pod
+        api.delete_pod = self._delete_pod
+
+    async def _delete_pod(self, namespace, name, *arguments, **options):
+        if not self.protects(name):
+            return await self._delete(namespace, name, *arguments, **options)
+        self.refusals += 1
+        await asyncio.sleep(0.01)
+        raise self._error.with_traceback(None)
+
+
+def warnings(cluster):
+    events = cluster.leader.state.events._pending.values()
+    return {(each.about.kind, each.about.name): each.message for each in events if each.reason == "FailedDelete"}
+
+
+def edit(cluster, name, fields):
+    path = sandbox_path("team", name)
+    body = cluster.api.objects[path]
+    body["metadata"]["generation"] += 1
+    cluster.api.store(path, body | {"spec": body["spec"] | fields})
+
+
+async def fill_pool(cluster, memory="64Gi", **options):
+    cluster.add_node("a", memory=memory)
+    cluster.add_pool("team", SPEC, ready=4, **options)
+    await asyncio.sleep(10)
+    return [pod.name for pod in cluster.api.pods.values()]
+
+
+@pytest.mark.parametrize("error", [DENIED, WEBHOOK_DOWN], ids=["denied", "webhook down"])
+@in_virtual_time
+async def test_pool_with_an_undeletable_pod_refills_stays_full_and_warns(error):
+    async with virtual_cluster() as cluster:
+        protected, *_ = await fill_pool(cluster)
+        Policy(cluster.api, lambda name: name == protected, error)
+
+        cluster.renew_pool("team")
+        await asyncio.sleep(10)
+        for number in range(5):
+            cluster.submit("team", f"box-{number}", SPEC)
+        await asyncio.sleep(30)
+
+        assert cluster.api.pod_count("team") == 1 + 4 + 5
+        assert cluster.pool_condition("team")["reason"] == "Full"
+        assert warnings(cluster) == {("SandboxPool", "pool"): f"Pod {protected} cannot be deleted: {error.message}"}
+
+
+@pytest.mark.parametrize("deletable", range(4))
+@pytest.mark.parametrize("shortage", ["capacity", "quota"])
+@in_virtual_time
+async def test_another_warm_pod_gives_way_in_place_of_an_undeletable_one(shortage, deletable):
+    async with virtual_cluster() as cluster:
+        pods = await fill_pool(cluster, memory="16Gi" if shortage == "capacity" else "64Gi")
+        Policy(cluster.api, lambda name: name not in {pods[deletable], pods[deletable - 1]})
+        cluster.api.quotas["team"] = 4
+
+        cluster.submit("other" if shortage == "capacity" else "team", "box", a_spec(memory="3Gi"))
+        await asyncio.sleep(60)
+
+        assert cluster.running() == {"box"}
+
+
+@in_virtual_time
+async def test_no_room_is_kept_for_a_sandbox_that_an_undeletable_pod_keeps_out():
+    async with virtual_cluster() as cluster:
+        protected, *_ = await fill_pool(cluster, memory="16Gi")
+        Policy(cluster.api, lambda name: name == protected)
+        cluster.submit("other", "large", a_spec(memory="16Gi"))
+        await asyncio.sleep(25)
+
+        cluster.submit("other", "small", a_spec())
+        await asyncio.sleep(5)
+
+        assert cluster.running() == {"small"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("error", "sandbox_backoff_seconds"), [(DENIED, 60), (WEBHOOK_DOWN, 8)])
+@in_virtual_time
+async def test_pods_and_requests_stay_bounded_while_every_delete_is_refused_for_an_hour(error, sandbox_backoff_seconds):
+    async with virtual_cluster() as cluster:
+        await fill_pool(cluster, max_age="5m")
+        for name in ("expired", "suspended", "deleted"):
+            cluster.submit("team", name, a_spec())
+        await asyncio.sleep(5)
+        policy = Policy(cluster.api, lambda _: True, error)
+        writes = []
+        cluster.api.watchers.append(lambda path, *_: "/team/" in path and writes.append(path))
+
+        edit(cluster, "expired", EXPIRED)
+        edit(cluster, "suspended", {"suspended": True})
+        cluster.delete("team", "deleted")
+        await asyncio.sleep(1800)
+        await cluster.restart()
+        cluster.submit("other", "large", a_spec(memory="64Gi"))
+        await asyncio.sleep(1800)
+
+        assert cluster.api.pods_created == 3 + 2 * 4
+        assert policy.refusals < 1.3 * 3600 * (8 / 60 + 3 / sandbox_backoff_seconds)
+        assert len(writes) < 50
+        assert cluster.pool_condition("team")["reason"] == "RefusedByPolicy"
+        about = {("Sandbox", "expired"), ("Sandbox", "suspended"), ("Pod", "deleted"), ("SandboxPool", "pool")}
+        assert warnings(cluster).keys() == about
+
+        policy.protects = lambda _: False
+        await asyncio.sleep(100)
+        assert cluster.running() == {"large"}
+        cluster.delete("other", "large")
+        await asyncio.sleep(30)
+        assert (cluster.pool_condition("team")["reason"], len(cluster.api.pods)) == ("Full", 4)
+        await assert_comes_to_rest(cluster)
