@@ -47,6 +47,7 @@ def test_pod_built_for_a_sandbox_has_the_sandbox_as_its_owner_and_is_bound_to_th
             names.NODE_UID_ANNOTATION: "n-1",
             names.OVERCOMMIT_ANNOTATION: "400",
             names.GENERATION_ANNOTATION: "3",
+            names.INIT_CONTAINERS_ANNOTATION: "",
             names.SPEC_ANNOTATION: ANY,
         },
         "ownerReferences": [
