@@ -1,17 +1,20 @@
 """Deletes a warm Pod. If admission refuses that, the Pod gets a backoff of its own, so that it stops nothing else."""
 
 import logging
+from contextlib import suppress
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import RefusedDelete
 from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.control.telemetry.redaction import redact_error
+from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.retries import Failure, pause_of
+from sandberth.kube.api.retries import pause_after
 from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
+_LONGEST_BACKOFF = 10  # As a number of refusals in a row.
 
 
 async def delete_warm_pod(state: State, pod: PodFacts, *, at_once: bool = False) -> bool:
@@ -28,15 +31,46 @@ async def delete_warm_pod(state: State, pod: PodFacts, *, at_once: bool = False)
     return is_deleted
 
 
+def is_retry_due(state: State, pod_uid: str) -> bool:
+    refusal = state.warm.undeletable.get(pod_uid)
+    return refusal is not None and state.now_s() >= refusal.retry_at_s
+
+
+async def retry_delete(state: State, pod_uid: str) -> None:
+    """Delete a Pod whose backoff has ended, or if it is still on offer, let it give way again."""
+    warm = state.warm
+    if not is_retry_due(state, pod_uid):
+        return
+    if pod_uid not in warm.discarded or warm.is_held(pod_uid):
+        warm.forget_refusal(pod_uid)
+        return
+    with suppress(SandberthError):  # Its pool's next reconcile queues it again.
+        await delete_warm_pod(state, warm.pods[pod_uid])
+
+
 def _note_refusal(state: State, pod: PodFacts, error: ApiError) -> None:
     now_s = state.now_s()
     earlier = state.warm.undeletable.get(pod.uid)
-    if earlier is None:
+    # If every delete is refused, one waiter would preempt the whole pool in vain.
+    if earlier is None and _has_given_up_another(state, pod):
+        state.warm.undo_preemption(pod.uid)
+    if pod.uid not in state.warm.discarded:
+        in_a_row = _LONGEST_BACKOFF
+    elif earlier is None:
         LOG.warning("Warm Pod %s/%s cannot be deleted: %s.", pod.namespace, pod.name, redact_error(error))
-    in_a_row = 1 if earlier is None else earlier.in_a_row + 1
-    retry_at_s = now_s + pause_of(Failure.REJECTED, in_a_row, state.rng)
+        in_a_row = 1
+    else:
+        in_a_row = earlier.in_a_row + 1
+    retry_at_s = now_s + pause_after(error, in_a_row, state.rng)
     message = f"Pod {pod.name} cannot be deleted: {error.message}"
     state.warm.note_refusal(pod.uid, RefusedDelete(in_a_row, retry_at_s, message))
     if (warm := pod.warm) is not None:
         pool = InvolvedObject(names.API_VERSION, names.SANDBOXPOOL_KIND, pod.namespace, warm.pool_name, warm.pool_uid)
         state.events.record(state.metrics, now_s, pool, names.FAILED_DELETE, message)
+
+
+def _has_given_up_another(state: State, pod: PodFacts) -> bool:
+    """Return whether a Pod's pool already has one that can be neither claimed nor deleted."""
+    warm = state.warm
+    siblings = warm.by_pool.get(pod.controller_uid or "", ())
+    return any(uid in siblings and uid in warm.discarded for uid in warm.undeletable)

@@ -146,7 +146,7 @@ class Preemption:
         pause = _PAUSE_FACTOR * (time.process_time() - began_s)
 
         for uid in self._victims:
-            state.warm.discard(uid)
+            state.warm.preempt(uid)
         await asyncio.gather(*map(self._delete, self._victims))
         return pause
 

@@ -81,6 +81,8 @@ def _summary(notes: PoolNotes, inventory: Inventory) -> PoolProblem:  # noqa: PL
     failure = _first_problem(able_to_start) or notes.backoff.pod_failure
     if failure:
         return PoolProblem(PoolReason.PODS_FAILING, failure)
+    if problem is not None and inventory.delete_refusal:
+        return PoolProblem(problem.reason, f"{problem.message}; {inventory.delete_refusal}")
     if problem is not None:
         return problem
     volume_wait = _first_problem(inventory.starting)

@@ -28,6 +28,7 @@ class Policy:
     def __init__(self, api, protects, error=DENIED):
         self.protects = protects
         self.refusals = 0
+        self.seconds = 0.01
         self._error = error
         self._delete = api.delete_pod
         api.delete_pod = self._delete_pod
@@ -36,7 +37,7 @@ class Policy:
         if not self.protects(name):
             return await self._delete(namespace, name, *arguments, **options)
         self.refusals += 1
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(self.seconds)
         raise self._error.with_traceback(None)
 
 
@@ -106,10 +107,45 @@ async def test_no_room_is_kept_for_a_sandbox_that_an_undeletable_pod_keeps_out()
         assert cluster.running() == {"small"}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("error", "sandbox_backoff_seconds"), [(DENIED, 60), (WEBHOOK_DOWN, 8)])
+@pytest.mark.parametrize(("cause", "claimable"), [("waiter", 3), ("renewal", 2)])
 @in_virtual_time
-async def test_pods_and_requests_stay_bounded_while_every_delete_is_refused_for_an_hour(error, sandbox_backoff_seconds):
+async def test_pool_that_cannot_make_room_keeps_pods_for_claims_and_says_why(cause, claimable):
+    async with virtual_cluster() as cluster:
+        await fill_pool(cluster, memory="16Gi")
+        Policy(cluster.api, lambda _: True)
+        if cause == "waiter":
+            cluster.submit("other", "waiter", a_spec())
+        else:
+            cluster.renew_pool("team")
+        await asyncio.sleep(100)
+        assert DENIED.message in cluster.pool_condition("team")["message"]
+
+        for number in range(4):
+            cluster.submit("team", f"box-{number}", SPEC)
+        await asyncio.sleep(5)
+
+        assert len(cluster.running()) == claimable
+
+
+@in_virtual_time
+async def test_retries_at_a_hanging_webhook_do_not_delay_the_refill():
+    async with virtual_cluster() as cluster:
+        old = await fill_pool(cluster, memory="256Gi")
+        policy = Policy(cluster.api, lambda name: name in old, WEBHOOK_DOWN)
+        cluster.renew_pool("team")
+        await asyncio.sleep(10)
+        policy.seconds = 10
+
+        for number in range(20):
+            cluster.submit("team", f"box-{number}", SPEC)
+            await asyncio.sleep(1.5)
+            assert "warm start" in cluster.message_of("team", f"box-{number}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("error", "backoff_seconds"), [(DENIED, 60), (WEBHOOK_DOWN, 8)])
+@in_virtual_time
+async def test_pods_and_requests_stay_bounded_while_every_delete_is_refused_for_an_hour(error, backoff_seconds):
     async with virtual_cluster() as cluster:
         await fill_pool(cluster, max_age="5m")
         for name in ("expired", "suspended", "deleted"):
@@ -128,7 +164,7 @@ async def test_pods_and_requests_stay_bounded_while_every_delete_is_refused_for_
         await asyncio.sleep(1800)
 
         assert cluster.api.pods_created == 3 + 2 * 4
-        assert policy.refusals < 1.3 * 3600 * (8 / 60 + 3 / sandbox_backoff_seconds)
+        assert policy.refusals < 1.3 * 3600 * cluster.api.pods_created / backoff_seconds
         assert len(writes) < 50
         assert cluster.pool_condition("team")["reason"] == "RefusedByPolicy"
         about = {("Sandbox", "expired"), ("Sandbox", "suspended"), ("Pod", "deleted"), ("SandboxPool", "pool")}
