@@ -34,9 +34,12 @@ class Answer:
 class UnboundPod:
     scheduler_name: str
     autoscaler: Answer
+    gates: tuple[str, ...] = ()
 
     @property
     def waits_for(self) -> str:
+        if self.gates:
+            return f"waits for its scheduling gates: {', '.join(self.gates)}"
         if self.scheduler_name == names.UNBOUND_SCHEDULER_NAME:
             return "waits for the operator to bind it"
         return "waits for kube-scheduler"
@@ -46,7 +49,8 @@ async def explain_unbound(client: Client, pod: Object) -> UnboundPod | None:
     """Return None for a Pod that has a node or no longer needs one. Raises ApiError or Unreachable."""
     if pod["spec"].get("nodeName") or pod["metadata"].get("deletionTimestamp") or pod["status"]["phase"] != "Pending":
         return None
-    return UnboundPod(pod["spec"]["schedulerName"], await _autoscaler_answer(client, pod))
+    gates = tuple(gate["name"] for gate in pod["spec"].get("schedulingGates") or ())
+    return UnboundPod(pod["spec"]["schedulerName"], await _autoscaler_answer(client, pod), gates)
 
 
 async def _autoscaler_answer(client: Client, pod: Object) -> Answer:
