@@ -11,6 +11,7 @@ from sandberth import __version__
 from sandberth.cli.doctor.checks.examination import examine
 from sandberth.cli.doctor.checks.finding import Finding, Severity
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread
+from sandberth.cli.doctor.checks.sandboxpods import sandbox_pod_of
 from sandberth.cli.doctor.checks.shipped import shipped
 from sandberth.kube import names
 
@@ -45,7 +46,7 @@ def a_capacity(name: str, fresh: str = "Reported", schedulable: str = "Schedulab
         return {"type": kind, "status": "True" if reason == good else "False", "reason": reason}
 
     return {
-        "metadata": {"name": name, "ownerReferences": [{"kind": "Node", "uid": f"uid-{name}"}]},
+        "metadata": {"name": name, "uid": f"of-{name}", "ownerReferences": [{"kind": "Node", "uid": f"uid-{name}"}]},
         "status": {
             "report": {"reportedAt": "2030-01-01T11:59:50Z", "intervalSeconds": 20, "sandboxes": [], **report},
             "conditions": [
@@ -62,6 +63,20 @@ def a_waiting_sandbox(name: str = "box", since: str = "2030-01-01T11:50:00Z", re
         "metadata": {"name": name, "namespace": "team", "uid": f"uid-{name}", "creationTimestamp": since},
         "status": {"phase": "Pending", "conditions": [placed]},
     }
+
+
+def a_sandbox_pod(owner="uid-box", attempt=1, phase="Running", grace_seconds=30, **metadata):
+    defaults = {
+        "name": "box",
+        "labels": {names.ATTEMPT_LABEL: f"{owner}.{attempt}"},
+        "ownerReferences": [{"kind": names.SANDBOX_KIND, "uid": owner}],
+    }
+    spec = {"nodeName": "a", "terminationGracePeriodSeconds": grace_seconds}
+    return sandbox_pod_of({"metadata": defaults | metadata, "spec": spec, "status": {"phase": phase}})
+
+
+def a_zombie_event(node: str = "a", at: str = "2030-01-01T11:56:00Z") -> Object:
+    return {"involvedObject": {"name": node}, "lastTimestamp": at}
 
 
 def established(definition: Object) -> Object:

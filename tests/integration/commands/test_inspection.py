@@ -307,3 +307,17 @@ def test_explain_shows_why_an_autoscaler_adds_no_node_for_the_unbound_pod_of_a_s
     }
     assert sandbox["unboundPod"] == {"schedulerName": names.UNBOUND_SCHEDULER_NAME, "autoscaler": answer}
     assert pod["message"] == f"It has no node, and waits for the operator to bind it. {answer['message']}"
+
+
+def test_doctor_names_a_node_that_keeps_reporting_a_deleted_sandbox(ask, node_group, objects, operator) -> None:
+    node = node_group.add_node()
+    reporter = ManualReporter(node_group, objects, operator)
+
+    for number in range(1, 4):
+        reporter.report(node, 1, number, "1", sandboxes=["deleted.1 1000 1073741824"])
+
+    def finding() -> str:
+        findings = ask("doctor", codes=(0, 1))["findings"]
+        return next(each["message"] for each in findings if each["check"] == "left running")
+
+    wait_for(lambda: f"{node} (1)" in finding(), 40, finding)

@@ -6,7 +6,7 @@ from sandberth.cli.doctor.checks.finding import Severity
 from sandberth.cli.doctor.checks.network import check_network
 from sandberth.kube import names
 from sandberth.kube.resources.network import build_policy, policy_specs
-from tests.support.doctor import FORBIDDEN, an_installation
+from tests.support.doctor import FORBIDDEN, a_sandbox_pod, a_waiting_sandbox, an_installation
 
 OWN = [build_policy("team", name, spec) for name, spec in policy_specs((4,)).items()]
 POD = {"metadata": {"name": "box", "namespace": "team", "labels": {names.NETWORK_LABEL: "Isolated", "job": "7"}}}
@@ -55,11 +55,22 @@ def test_doctor_reports_an_error_if_the_network_policy_for_a_network_isolated_po
     assert (finding.severity, names.ISOLATED_POLICY in finding.message) == (Severity.ERROR, True)
 
 
-def test_doctor_reports_an_error_if_the_pod_of_a_network_isolated_sandbox_lacks_the_network_label():
-    sandbox = POD | {"spec": {"network": "Isolated"}, "status": {"phase": "Running", "podName": "box"}}
+@pytest.mark.parametrize(
+    ("pods", "severity"),
+    [
+        pytest.param([a_sandbox_pod()], Severity.ERROR, id="no network label"),
+        pytest.param([a_sandbox_pod(labels=None)], Severity.ERROR, id="no label at all"),
+        pytest.param([a_sandbox_pod(labels=POD["metadata"]["labels"])], Severity.OK, id="closed"),
+        pytest.param([], Severity.OK, id="deleted meanwhile"),
+        pytest.param([a_sandbox_pod(owner="namesake")], Severity.OK, id="replaced meanwhile"),
+        pytest.param([a_sandbox_pod(attempt=2)], Severity.OK, id="resumed with another network"),
+    ],
+)
+def test_doctor_calls_an_isolated_sandbox_open_only_if_it_sees_its_pod_without_the_label(pods, severity):
+    status = {"phase": "Running", "podName": "box", "placement": {"attempt": 1}}
+    sandbox = a_waiting_sandbox() | {"spec": {"network": "Isolated"}, "status": status}
 
-    assert [each.severity for each in findings(sandboxes=[sandbox])] == [Severity.OK]
-    assert findings(sandboxes=[sandbox], closed_pods=[])[0].severity is Severity.ERROR
+    assert findings(sandboxes=[sandbox], sandbox_pods=pods, closed_pods=[])[0].severity is severity
 
 
 @pytest.mark.parametrize("key", [names.MINIMUM_NETWORK_LABEL, names.ALLOW_INTERNET_LABEL])

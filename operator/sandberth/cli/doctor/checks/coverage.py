@@ -7,6 +7,7 @@ from datetime import datetime
 from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.cli.doctor.checks.objects import skipped
+from sandberth.cli.doctor.checks.sandboxpods import last_attempt
 from sandberth.core.nodes.constraints import PodToleration
 from sandberth.core.nodes.facts import NodeFacts
 from sandberth.core.wording import counted
@@ -15,6 +16,7 @@ from sandberth.kube.resources.nodes import convert_node, node_facts
 
 _CHECK = "nodes"
 _OUTDATED_INTERVALS = 10
+_MAX_EVENT_AGE_SECONDS = 600  # The operator repeats an Event every five minutes while its cause lasts.
 _REPORTER = "see the reporter's Pod on that node and its log (docs/reporter.md, When something is wrong)"
 _VIRTUAL_NODE_LABELS = {("eks.amazonaws.com/compute-type", "fargate"), ("type", "virtual-kubelet")}
 
@@ -74,14 +76,18 @@ def _is_virtual(node: Object) -> bool:
     return not _VIRTUAL_NODE_LABELS.isdisjoint(labels.items())
 
 
-def check_zombies(installation: Installation) -> Iterator[Finding]:
+def check_zombies(installation: Installation, now: datetime) -> Iterator[Finding]:
+    """Report the nodes that still list deleted Sandboxes, if an Event of the operator confirms that.
+
+    Any report lists those that were deleted since it was written. Only the operator sees whether the next ones do too.
+    """
     check = "left running"
     capacities = installation.capacities
     sandboxes = installation.sandboxes
     if isinstance(capacities, Unread) or isinstance(sandboxes, Unread):
         # Skip this check, because other checks already report that NodeCapacities or Sandboxes could not be read.
         return
-    attempts = {sandbox["metadata"]["uid"]: _attempt(sandbox) for sandbox in sandboxes}
+    attempts = {sandbox["metadata"]["uid"]: last_attempt(sandbox) for sandbox in sandboxes}
     # In node reports, a warm Pod's attempt ID contains its pool's UID in place of a Sandbox's UID.
     if not isinstance(installation.pools, Unread):
         attempts |= {pool["metadata"]["uid"]: 0 for pool in installation.pools}
@@ -91,6 +97,12 @@ def check_zombies(installation: Installation) -> Iterator[Finding]:
         gone = sum(_is_left_over(str(line).partition(" ")[0], attempts) for line in reported)
         if gone:
             by_node[capacity["metadata"]["name"]] = gone
+    events = installation.zombie_events if by_node else ()
+    if isinstance(events, Unread):
+        yield skipped(check, events)
+        return
+    confirmed = {each["involvedObject"].get("name") for each in events if _is_recent(each, now)}
+    by_node = {name: count for name, count in by_node.items() if name in confirmed}
     if by_node:
         nodes = some([f"{name} ({count})" for name, count in sorted(by_node.items())])
         if isinstance(installation.pools, Unread):
@@ -98,22 +110,32 @@ def check_zombies(installation: Installation) -> Iterator[Finding]:
         yield warning(
             check,
             f"{counted(sum(by_node.values()), 'zombie')} on {nodes}",
-            "normal for one report interval after a delete; if it persists, a Pod was force-deleted or orphaned: "
+            "the count includes deletes since the last report, but a Pod was probably force-deleted or orphaned: "
             "look for it with kubectl get pods -A --selector sandberth.dev/attempt, or restart the node",
         )
     else:
         yield ok(check, "no node reports a zombie")
 
 
-def _attempt(sandbox: Object) -> int:
-    """Return the number of the Sandbox's last placement attempt, or 0 if its status has none."""
-    return int(((sandbox.get("status") or {}).get("placement") or {}).get("attempt") or 0)
+def _is_recent(event: Object, now: datetime) -> bool:
+    repeated_at = instant(event.get("lastTimestamp")) or now
+    return (now - repeated_at).total_seconds() <= _MAX_EVENT_AGE_SECONDS
 
 
 def _is_left_over(attempt_id: str, attempts: Mapping[str, int]) -> bool:
     """Return whether an attempt ID in a node report belongs to a deleted Sandbox or to an earlier placement attempt."""
     uid, _, number = attempt_id.rpartition(".")
     return uid not in attempts or (number.isdecimal() and int(number) < attempts[uid])
+
+
+def unmatched_uids(nodes: Sequence[Object] | Unread, capacities: Sequence[Object] | Unread) -> set[str]:
+    """Return the UIDs of the nodes without a NodeCapacity, and of the NodeCapacities without a node."""
+    if isinstance(nodes, Unread) or isinstance(capacities, Unread):
+        return set()
+    node_uids = {node["metadata"]["uid"] for node in nodes}
+    owners = {uid for capacity in capacities for uid in _owners(capacity)}
+    left_over = {each["metadata"]["uid"] for each in capacities if node_uids.isdisjoint(_owners(each))}
+    return (node_uids - owners) | left_over
 
 
 def _missing(uids: dict[str, str], owned: dict[str, Object]) -> Iterator[Finding]:

@@ -17,9 +17,10 @@ from sandberth.cli.doctor.checks.objects import (
     check_rights,
     check_server,
 )
+from sandberth.cli.doctor.checks.oldpods import check_old_pods
 from sandberth.cli.doctor.checks.ownerless import check_ownerless_pods
 from sandberth.cli.doctor.checks.pools import check_pools
-from sandberth.cli.doctor.checks.programs import check_operator, check_reporters
+from sandberth.cli.doctor.checks.programs import check_clock, check_operator, check_reporters
 from sandberth.cli.doctor.checks.saturation import check_saturation
 from sandberth.cli.doctor.checks.scheduler import check_scheduler
 from sandberth.cli.doctor.checks.settings import check_flags, check_host_features, check_node_settings
@@ -38,6 +39,7 @@ def examine(
         *check_policies(installation, shipped),
         *check_rights(installation),
         *check_operator(installation, now),
+        *check_clock(installation),
         *check_reporters(installation),
         *check_scheduler(installation, now),
         *check_flags(installation),
@@ -47,7 +49,8 @@ def examine(
         *check_coverage(installation, now, tolerations),
         *check_kind(installation),
         *check_saturation(installation, now),
-        *check_zombies(installation),
+        *check_zombies(installation, now),
+        *check_old_pods(installation, now),
         *check_ownerless_pods(installation),
         *check_descheduler(installation),
         *check_waiting(installation, now),

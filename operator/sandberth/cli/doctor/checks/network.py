@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread
 from sandberth.cli.doctor.checks.objects import skipped
+from sandberth.cli.doctor.checks.sandboxpods import sandboxes_with_pods
 from sandberth.core.wording import counted
 from sandberth.kube import names
 from sandberth.kube.names import Network
@@ -29,7 +30,7 @@ def check_network(installation: Installation) -> Iterator[Finding]:
     if isinstance(pods, Unread):
         yield skipped(CHECK, pods)
         return
-    yield from _check_open_pods(installation.sandboxes, pods)
+    yield from _check_open_pods(installation)
     if not isinstance(policies, Unread):
         yield from _check_policies(policies, pods)
     elif pods:
@@ -83,21 +84,23 @@ def _check_namespace_labels(namespaces: Sequence[Object]) -> Iterator[Finding]:
             yield warning(CHECK, text, f"set it to one of {', '.join(allowed)}")
 
 
-def _check_open_pods(sandboxes: Sequence[Object] | Unread, closed_pods: Sequence[Object]) -> Iterator[Finding]:
-    closed = set(map(_name, closed_pods))
+def _check_open_pods(installation: Installation) -> Iterator[Finding]:
     started_open = [
-        _name(each)
-        for each in (() if isinstance(sandboxes, Unread) else sandboxes)
-        if isinstance(spec := each.get("spec"), dict)
-        and spec.get("network") in _CLOSED
-        and (status := each.get("status") or {}).get("phase") == names.Phase.RUNNING
-        and f"{each['metadata']['namespace']}/{status.get('podName')}" not in closed
+        _name(sandbox)
+        for sandbox, pod in sandboxes_with_pods(installation)
+        if _should_run_closed(sandbox) and pod.may_run and not pod.is_closed
     ]
     if started_open:
         text = (
             f"spec.network closes {some(started_open)}, but the Pod is open: it lacks the label {names.NETWORK_LABEL}"
         )
         yield error(CHECK, text, "upgrade the operator if it is older than the CRDs, and delete these Sandboxes")
+
+
+def _should_run_closed(sandbox: Object) -> bool:
+    spec = sandbox.get("spec")
+    is_running = (sandbox.get("status") or {}).get("phase") == names.Phase.RUNNING
+    return is_running and isinstance(spec, dict) and spec.get("network") in _CLOSED
 
 
 def _check_policies(policies: Sequence[Object], pods: Sequence[Object]) -> Iterator[Finding]:

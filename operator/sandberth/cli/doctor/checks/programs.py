@@ -14,6 +14,7 @@ from sandberth.kube.api.operatorpod import setting_of
 from sandberth.kube.resources.helmrelease import helm_release_of
 
 _STALE_LEASES = 2  # A Lease counts as expired only after this many lease durations, to allow for clock skew.
+_MAX_CLOCK_AHEAD_SECONDS = 30
 
 
 def check_operator(installation: Installation, now: datetime) -> Iterator[Finding]:
@@ -37,6 +38,25 @@ def check_operator(installation: Installation, now: datetime) -> Iterator[Findin
             yield from _sole_leader(operator)
             return
     yield check_lease("leader", installation.lease, "operator", now, f"{logs}; its /readyz says why")
+
+
+def check_clock(installation: Installation) -> Iterator[Finding]:
+    """Warn if the leader has renewed its Lease at a time that is still in the API server's future."""
+    if isinstance(installation.lease, Unread) or installation.server_time is None:
+        return
+    spec = installation.lease.get("spec") or {}
+    holder = spec.get("holderIdentity")
+    renewed = instant(spec.get("renewTime"))
+    if not holder or renewed is None:
+        return
+    ahead_seconds = (renewed - installation.server_time).total_seconds()
+    if ahead_seconds > _MAX_CLOCK_AHEAD_SECONDS:
+        yield warning(
+            "clock",
+            f"the clock of the leader {holder} is {ahead_seconds:.0f} s ahead of the API server's, "
+            "so Sandboxes expire early, even those that a client keeps alive",
+            "synchronize the clocks of its node and of the control plane, for example with NTP",
+        )
 
 
 def _check_process(program: str, installation: Installation, missing: str, fix: str) -> Finding:

@@ -7,6 +7,7 @@ from datetime import datetime
 from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.cli.doctor.checks.objects import skipped
+from sandberth.cli.doctor.checks.oldpods import held_by_finalizers
 from sandberth.core.wording import counted
 from sandberth.kube.names import Phase, PlacedReason, ReadyReason
 from sandberth.kube.resources.sandbox import LONG_WAIT_SECONDS, WAITS_FOR_POD
@@ -33,7 +34,10 @@ def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding
         yield skipped(check, sandboxes)
         return
     by_reason: dict[str, list[tuple[float, Object]]] = defaultdict(list)
+    held = {sandbox["metadata"]["uid"] for sandbox, _ in held_by_finalizers(installation, now)}
     for sandbox in sandboxes:
+        if sandbox["metadata"]["uid"] in held:
+            continue  # The check of old Pods gives the cause, which the status does not.
         seconds = _waits_seconds(sandbox, now)
         if seconds > LONG_SECONDS:
             by_reason[str(condition_of(sandbox, "Placed").get("reason") or _UNSEEN)].append((seconds, sandbox))
@@ -53,7 +57,7 @@ def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding
     slow_starts = [each for each in sandboxes if _starting_seconds(each, now) > LONG_WAIT_SECONDS]
     if slow_starts:
         yield _slow_start_warning(slow_starts, now)
-    if not by_reason and not slow_starts:
+    if not by_reason and not slow_starts and not held:
         yield ok(check, f"none of {counted(len(sandboxes), 'Sandbox', 'Sandboxes')} has waited for over a minute")
 
 
@@ -99,8 +103,14 @@ def _waits_seconds(sandbox: Object, now: datetime) -> float:
     if isinstance(spec := sandbox.get("spec"), dict) and spec.get("suspended"):
         return 0.0
     reason = condition_of(sandbox, "Placed").get("reason")
+    if reason == PlacedReason.SUSPENDED and _has_outdated_status(sandbox):
+        return 0.0  # It has just been resumed, and the condition still dates from its suspension.
     is_between_nodes = reason in {PlacedReason.UNSCHEDULABLE, PlacedReason.NODES_REFUSED}
     return _seconds_waited(sandbox, now, over_all_attempts=is_between_nodes)
+
+
+def _has_outdated_status(sandbox: Object) -> bool:
+    return bool(sandbox["status"].get("observedGeneration") != sandbox["metadata"].get("generation"))
 
 
 def _seconds_waited(sandbox: Object, now: datetime, *, over_all_attempts: bool) -> float:
