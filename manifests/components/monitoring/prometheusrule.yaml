@@ -56,6 +56,15 @@ spec:
         summary: Work waits for more than half a minute in the queue {{ $labels.lane }}.
         description: The oldest entry has waited {{ $value | humanizeDuration }} for a worker.
         runbook_url: docs/runbook.md#sandberthqueueslow
+    - alert: SandberthManyFinishedSandboxes
+      # The sum is taken for each replica, because a standby caches them too.
+      expr: max(sum without (phase) (sandberth_sandboxes{phase=~"Succeeded|Failed"})) > 20000
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: Finished Sandboxes are filling the operator's memory.
+        description: A replica holds {{ $value | humanize }} finished Sandboxes. Delete them, and give new ones a TTL.
+        runbook_url: docs/runbook.md#sandberthmanyfinishedsandboxes
   - name: sandberth.placement
     rules:
     - alert: SandberthNoRoom

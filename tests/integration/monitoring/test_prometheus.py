@@ -284,6 +284,20 @@ def test_imbalance_alert_is_off_with_a_target_load(tmp_path: Path, target_load: 
     check([case], tmp_path)
 
 
+@pytest.mark.parametrize("replica", ["leader", "standby"])
+def test_finished_sandboxes_alert_fires_once_any_one_replica_holds_over_20000(tmp_path: Path, replica: str) -> None:
+    series = {'sandberth_leader{instance="leader"}': "1x20", 'sandberth_leader{instance="standby"}': "0x20"}
+    for instance in ("leader", "standby"):
+        series[f'sandberth_sandboxes{{instance="{instance}",phase="Running"}}'] = "30000x20"
+        series[f'sandberth_sandboxes{{instance="{instance}",phase="Succeeded"}}'] = "15000x20"
+        series[f'sandberth_sandboxes{{instance="{instance}",phase="Failed"}}'] = "5000x20"
+    series[f'sandberth_sandboxes{{instance="{replica}",phase="Failed"}}'] = "5000x4 5001x15"
+
+    case = a_case("SandberthManyFinishedSandboxes", series, 9, 11, {"severity": "warning"})
+
+    check([case], tmp_path)
+
+
 def test_restart_alert_fires_even_if_prometheus_scrapes_each_operator_process_only_once(tmp_path: Path) -> None:
     # Simulate a crash-looping operator: its start time metric disappears and returns with a new value every minute.
     lives = " ".join(f"stale {start}" for start in range(0, 3600, 60))
