@@ -13,7 +13,7 @@ from tests.integration.support.cli import run_command
 from tests.integration.support.harness import reporter_program, wait_for
 from tests.integration.support.pools import SMALL, Pool
 
-pytestmark = [pytest.mark.integration, pytest.mark.soak]
+pytestmark = [pytest.mark.integration, pytest.mark.soak, pytest.mark.timeout(900)]
 RUNS = 20
 WORKERS = 3
 KIND = names.SANDBOX_KIND
