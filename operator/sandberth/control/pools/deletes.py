@@ -14,7 +14,6 @@ from sandberth.kube.api.retries import pause_after
 from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
-_LONGEST_BACKOFF = 10  # As a number of refusals in a row.
 
 
 async def delete_warm_pod(state: State, pod: PodFacts, *, at_once: bool = False) -> bool:
@@ -51,16 +50,15 @@ async def retry_delete(state: State, pod_uid: str) -> None:
 def _note_refusal(state: State, pod: PodFacts, error: ApiError) -> None:
     now_s = state.now_s()
     earlier = state.warm.undeletable.get(pod.uid)
-    # If every delete is refused, one waiter would preempt the whole pool in vain.
-    if earlier is None and _has_given_up_another(state, pod):
+    if earlier is not None:
+        in_a_row = earlier.in_a_row + 1
+    elif sibling := _refusal_of_discarded_sibling(state, pod):
+        # Every delete may be refused, and one waiter would then preempt the whole pool in vain.
         state.warm.undo_preemption(pod.uid)
-    if pod.uid not in state.warm.discarded:
-        in_a_row = _LONGEST_BACKOFF
-    elif earlier is None:
+        in_a_row = sibling.in_a_row
+    else:
         LOG.warning("Warm Pod %s/%s cannot be deleted: %s.", pod.namespace, pod.name, redact_error(error))
         in_a_row = 1
-    else:
-        in_a_row = earlier.in_a_row + 1
     retry_at_s = now_s + pause_after(error, in_a_row, state.rng)
     message = f"Pod {pod.name} cannot be deleted: {error.message}"
     state.warm.note_refusal(pod.uid, RefusedDelete(in_a_row, retry_at_s, message))
@@ -69,8 +67,8 @@ def _note_refusal(state: State, pod: PodFacts, error: ApiError) -> None:
         state.events.record(state.metrics, now_s, pool, names.FAILED_DELETE, message)
 
 
-def _has_given_up_another(state: State, pod: PodFacts) -> bool:
-    """Return whether a Pod's pool already has one that can be neither claimed nor deleted."""
+def _refusal_of_discarded_sibling(state: State, pod: PodFacts) -> RefusedDelete | None:
+    """Return the refusal of a Pod of the same pool that can be neither claimed nor deleted, if there is one."""
     warm = state.warm
     siblings = warm.by_pool.get(pod.controller_uid or "", ())
-    return any(uid in siblings and uid in warm.discarded for uid in warm.undeletable)
+    return next((each for uid, each in warm.undeletable.items() if uid in siblings and uid in warm.discarded), None)

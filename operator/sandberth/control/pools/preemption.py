@@ -179,7 +179,14 @@ class Preemption:
     def _plan_for_capacity(self, newest_first: list[_Unschedulable]) -> list[str]:
         state = self._state
         now_s = state.now_s()
-        plan = PreemptionPlan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of, now_s=now_s)
+        plan = PreemptionPlan(
+            state.fleet,
+            state.flags.parameters,
+            state.warm.discarded,
+            self._priority_of,
+            now_s=now_s,
+            undeletable=state.warm.undeletable,
+        )
         for demand in self._take_next_demands():
             plan.add(demand)
         for each in reversed(newest_first):

@@ -37,7 +37,7 @@ class PreemptionPlan:
     """Collects `victims`, the UIDs of warm Pods to delete, and `kept`, the UIDs of nodes that pools must not refill.
 
     `leaving` holds the UIDs of warm Pods that are being deleted anyway. They are chosen first. `priority_of` returns
-    the priority of the warm Pod with a given UID.
+    the priority of the warm Pod with a given UID. Those in `undeletable` are never chosen.
     """
 
     def __init__(
@@ -48,6 +48,7 @@ class PreemptionPlan:
         priority_of: Callable[[str], int] = lambda _: 0,
         *,
         now_s: float,
+        undeletable: Container[str] = (),
     ) -> None:
         self.victims: list[str] = []
         self.kept: set[str] = set()
@@ -55,6 +56,7 @@ class PreemptionPlan:
         # started, so it is no reason to preempt warm Pods.
         self._parameters = replace(parameters, starting_cap=None)
         self._leaving = leaving
+        self._undeletable = undeletable
         self._priority_of = priority_of
         self._fleet = fleet
         self._now_s = now_s
@@ -150,7 +152,9 @@ class PreemptionPlan:
 
     def _gives_way(self, allocation: Allocation, demand: Demand) -> bool:
         uid = allocation.pod_uid
-        return allocation.gives_way and uid is not None and self._priority_of(uid) <= demand.priority
+        if uid is None or uid in self._undeletable:
+            return False
+        return allocation.warm and self._priority_of(uid) <= demand.priority
 
     def _fits(self, node: Node, demand: Demand) -> bool:
         if demand.by_scheduler:

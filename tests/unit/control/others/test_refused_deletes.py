@@ -94,12 +94,12 @@ async def test_another_warm_pod_gives_way_in_place_of_an_undeletable_one(shortag
 
 
 @in_virtual_time
-async def test_no_room_is_kept_for_a_sandbox_that_an_undeletable_pod_keeps_out():
+async def test_room_that_an_undeletable_pod_holds_does_not_count_as_free_for_a_waiter():
     async with virtual_cluster() as cluster:
         protected, *_ = await fill_pool(cluster, memory="16Gi")
         Policy(cluster.api, lambda name: name == protected)
         cluster.submit("other", "large", a_spec(memory="16Gi"))
-        await asyncio.sleep(25)
+        await asyncio.sleep(10)
 
         cluster.submit("other", "small", a_spec())
         await asyncio.sleep(5)
@@ -124,6 +124,8 @@ async def test_pool_that_cannot_make_room_keeps_pods_for_claims_and_says_why(cau
             cluster.submit("team", f"box-{number}", SPEC)
         await asyncio.sleep(5)
 
+        assert len(cluster.running()) == 2
+        await asyncio.sleep(40)  # A waiter that is ahead has the first right to the place of the last Pod.
         assert len(cluster.running()) == claimable
 
 
@@ -140,6 +142,26 @@ async def test_retries_at_a_hanging_webhook_do_not_delay_the_refill():
             cluster.submit("team", f"box-{number}", SPEC)
             await asyncio.sleep(1.5)
             assert "warm start" in cluster.message_of("team", f"box-{number}")
+
+
+@in_virtual_time
+async def test_large_sandbox_gets_its_kept_node_soon_after_a_brief_refusal():
+    async with virtual_cluster() as cluster:
+        cluster.submit("other", "resident", a_spec(memory="8Gi"))
+        await fill_pool(cluster, memory="16Gi")
+        cluster.submit("other", "large", a_spec(memory="16Gi"))
+        await asyncio.sleep(25)
+        policy = Policy(cluster.api, lambda name: name.startswith("pool"))
+
+        cluster.delete("other", "resident")
+        await asyncio.sleep(3)
+        cluster.submit("other", "small", a_spec())
+        await asyncio.sleep(1)
+        policy.protects = lambda _: False
+        await asyncio.sleep(15)
+
+        assert policy.refusals
+        assert cluster.running() == {"large"}
 
 
 @pytest.mark.slow
