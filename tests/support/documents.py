@@ -25,7 +25,9 @@ SCORE_OR_CV = re.compile(r"\b(score|CV) (\d+\.\d+)")
 EXPLAINED_COLUMNS = ("SCORE", "SANDBOXES", "ACCOUNTED", "REPORTED", "UNCONFIRMED")
 # The README starts a cluster, and the tutorial goes on with it.
 PAGES_FROM_A_CHECKOUT = ("README.md", "docs/tutorial.md")
-PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/nodes.md", "docs/pools.md", "docs/troubleshooting.md")
+PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/pools.md", "docs/troubleshooting.md")
+# It taints nodes, so test_teams.py runs it on a cluster of its own.
+TEAMS_PAGE = "docs/teams.md"
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,13 @@ def commands(page: Path, heading: str, programs: str = "helm|kubectl|make") -> l
     _, _, rest = page.read_text().partition(f"\n## {heading}\n")
     section = rest.partition("\n## ")[0].replace("\\\n", "")
     return re.findall(rf"^    ((?:{programs}) .*)$", section, re.MULTILINE)
+
+
+def table(page: Path, first_column: str) -> list[list[str]]:
+    """Return the rows of the table whose first column has this title, without backticks."""
+    _, rest = page.read_text().split(f"\n| {first_column} |")
+    rows = rest.partition("\n\n")[0].splitlines()[2:]
+    return [[cell.strip(" `") for cell in row.strip("|").split("|")] for row in rows]
 
 
 def difference(shown: str, printed: str) -> str | None:

@@ -185,8 +185,7 @@ async def test_blocking_client_works_inside_a_running_event_loop(cluster: Cluste
 
 
 def test_client_in_a_pod_works_with_the_role_from_the_docs(cluster: ClusterDriver, namespace: str) -> None:
-    page = (EXAMPLES.parents[1] / "python.md").read_text()
-    role = page.partition("```yaml\n")[2].partition("```")[0]
+    role = (EXAMPLES.parents[2] / "manifests/examples/teams/base/client.yaml").read_text()
     program = (
         "from sandberth import Client\n"
         f"with Client() as client, client.sandbox(image={IMAGE!r}, command={list(SLEEPING)!r}, cpu='50m',\n"

@@ -20,8 +20,9 @@ FILES = sorted([*ROOT.glob("manifests/examples/**/*.yaml"), *ROOT.glob("docs/exa
 # Each worker may have a replica of the operator, the reporter, the network plugin and a replica of CoreDNS.
 SYSTEM_REQUESTS = {"cpu": "310m", "memory": "416Mi"}
 NEED_SPECIAL_NODES = {
-    "nodes.md:tolerant",
+    "pool.yaml:agents",
     "sandboxes.md:gpu",
+    "teams.md:first",
     "troubleshooting.md:picky",
     "tutorial.md:giant",
     "tutorial.md:load-$number",

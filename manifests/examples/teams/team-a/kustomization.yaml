@@ -1,0 +1,9 @@
+# One team (docs/teams.md). For another, copy this folder and change the namespace.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+namespace: team-a
+resources:
+- ../base
+- quota.yaml
+transformers:
+- ../policy-names
