@@ -84,7 +84,7 @@ async def test_pool_with_an_undeletable_pod_refills_stays_full_and_warns(error):
 async def test_another_warm_pod_gives_way_in_place_of_an_undeletable_one(shortage, deletable):
     async with virtual_cluster() as cluster:
         pods = await fill_pool(cluster, memory="16Gi" if shortage == "capacity" else "64Gi")
-        Policy(cluster.api, lambda name: name not in {pods[deletable], pods[deletable - 1]})
+        Policy(cluster.api, lambda name: name != pods[deletable])
         cluster.api.quotas["team"] = 4
 
         cluster.submit("other" if shortage == "capacity" else "team", "box", a_spec(memory="3Gi"))
