@@ -39,8 +39,10 @@ class MutatingCluster:
     async def post(self, _path: str, body: Object, options: Object) -> Object:
         assert options["dryRun"] == "All"
         name = body["metadata"]["name"] or body["metadata"]["generateName"] + "x7k2p"
-        if name == "applied":
+        if name in {"applied", "exact"}:
             raise ApiError(409, "AlreadyExists", "the name is taken")
+        if name.startswith("exact"):
+            raise ApiError(422, "Invalid", "a policy rejects this name")
         if name == "forbidden":
             raise ApiError(403, "Forbidden", "the user cannot create Sandboxes")
         metadata = {**body["metadata"], "name": name}
@@ -71,5 +73,6 @@ def test_what_if_follows_the_node_selector_that_admission_adds(name: str) -> Non
     assert nodes_for(name) == {"node/blue"}
 
 
-def test_what_if_takes_the_file_as_written_if_the_dry_run_is_forbidden() -> None:
-    assert nodes_for("forbidden") == {"node/red", "node/blue"}
+@pytest.mark.parametrize("name", ["forbidden", "exact"])
+def test_what_if_takes_the_file_as_written_if_no_dry_run_is_allowed(name: str) -> None:
+    assert nodes_for(name) == {"node/red", "node/blue"}
