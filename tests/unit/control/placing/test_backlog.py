@@ -13,6 +13,7 @@ from sandberth.control.sandboxes import waiting
 from sandberth.control.sandboxes.queueing.order import group_of
 from sandberth.core.placement.keeping import Need, Waiter
 from sandberth.core.placement.keys import NamespaceKeys
+from sandberth.core.usage.history import Estimate, LearnedUsage
 from sandberth.kube.api.paths import node_path
 from tests.support.builders import some_requirements
 from tests.support.seeds import FIRST_SEED
@@ -94,6 +95,25 @@ async def test_message_of_a_sandbox_at_a_ceiling_follows_the_estimate():
         await asyncio.sleep(200)
 
         assert "about 7Gi" in cluster.message_of("team", "box")
+
+
+@in_virtual_time
+async def test_message_stays_while_the_estimate_swings_across_a_step_of_its_rounding():
+    async with virtual_cluster(best_of_k_cpu_ceiling=100) as cluster:
+        cluster.add_node("a", cpu="2")
+        cluster.shares["team"] = (0.6, 0.1)
+        cluster.submit("team", "first", a_spec("2"))
+        await asyncio.sleep(90)
+        cluster.submit("team", "box", a_spec("2"))
+        messages = set()
+
+        for millicores in (1480, 1520, 1480):
+            with mock.patch.object(LearnedUsage, "estimate", return_value=Estimate(millicores, millicores)):
+                await asyncio.sleep(20)
+            messages.add(cluster.message_of("team", "box"))
+
+        (message,) = messages
+        assert "about 1.4 CPU" in message
 
 
 @pytest.mark.slow
