@@ -41,6 +41,10 @@ class OpenTurns(Generic[G]):
         }
         self._failing_since_s.setdefault(self._places[uid].ticket.namespace, now_s)
 
+    def keeps_failing(self, namespace: str, now_s: float) -> bool:
+        seconds = now_s - self._failing_since_s.get(namespace, now_s)
+        return _PATIENCE_SECONDS < seconds < _FAILURES_FORGOTTEN_SECONDS
+
     def place_at(self, uid: str, time_s: float) -> Place[G] | None:
         """Return the place that a Sandbox can still have back at this time."""
         place = self._places.get(uid)
