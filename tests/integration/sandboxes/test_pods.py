@@ -128,6 +128,7 @@ def test_sandbox_labels_and_annotations_are_copied_to_the_pod_except_those_of_ku
         "cluster-autoscaler.kubernetes.io/safe-to-evict": "false",
         names.GENERATION_ANNOTATION: str(sandbox["generation"]),
         names.SPEC_ANNOTATION: ANY,
+        names.INIT_CONTAINERS_ANNOTATION: "",
         names.NODE_UID_ANNOTATION: node_group.node(node)["metadata"]["uid"],
     }
     (owner,) = metadata["ownerReferences"]
