@@ -61,6 +61,7 @@ def test_doctor_reports_an_error_if_the_network_policy_for_a_network_isolated_po
         pytest.param([a_sandbox_pod()], Severity.ERROR, id="no network label"),
         pytest.param([a_sandbox_pod(labels=None)], Severity.ERROR, id="no label at all"),
         pytest.param([a_sandbox_pod(labels=POD["metadata"]["labels"])], Severity.OK, id="closed"),
+        pytest.param(FORBIDDEN, Severity.SKIPPED, id="not listed"),
         pytest.param([], Severity.OK, id="deleted meanwhile"),
         pytest.param([a_sandbox_pod(owner="namesake")], Severity.OK, id="replaced meanwhile"),
         pytest.param([a_sandbox_pod(attempt=2)], Severity.OK, id="resumed with another network"),

@@ -60,4 +60,6 @@ def test_doctor_blames_only_the_finalizer_if_one_holds_the_pod_of_a_waiting_sand
 
 
 def test_doctor_skips_old_pods_if_the_user_may_not_list_pods():
-    assert [each.severity for each in findings(sandbox_pods=FORBIDDEN)] == ["skipped"]
+    skipped = {each.check: each.severity for each in findings(sandbox_pods=FORBIDDEN)}
+
+    assert skipped == {"old pods": "skipped", "network": "skipped"}

@@ -85,6 +85,9 @@ def _check_namespace_labels(namespaces: Sequence[Object]) -> Iterator[Finding]:
 
 
 def _check_open_pods(installation: Installation) -> Iterator[Finding]:
+    if isinstance(installation.sandbox_pods, Unread):
+        yield skipped(CHECK, installation.sandbox_pods)
+        return
     started_open = [
         _name(sandbox)
         for sandbox, pod in sandboxes_with_pods(installation)
