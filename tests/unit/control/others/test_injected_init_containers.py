@@ -4,9 +4,11 @@ import asyncio
 
 import pytest
 
+from sandberth.control.settings import Settings
 from sandberth.kube import names
 from sandberth.kube.api.paths import sandbox_path
 from tests.property import kubelet
+from tests.support.builders import a_fleet, a_node
 from tests.support.virtualcluster import a_spec, slower_polls, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 from tests.unit.fake_api import Harness
@@ -25,7 +27,8 @@ def add_nodes_with_a_mesh(cluster, nodes, broken):
     start = api._start
 
     def check_and_start(path):
-        if (pod := api.objects.get(path)) is None:
+        pod = api.objects.get(path)
+        if pod is None or "nodeName" not in pod["spec"]:
             return
         pod["spec"]["initContainers"] = [{"name": "init"}]
         if pod["spec"]["nodeName"] in broken:
@@ -89,6 +92,46 @@ async def test_pool_that_fails_on_every_node_names_the_container_and_slows_down(
 
         assert cluster.pool_condition("team")["message"].endswith("container init ended with exit code 126")
         assert cluster.api.pods_created <= 10 * len(nodes)
+
+
+@in_virtual_time
+async def test_pools_blame_no_node_for_a_brief_failure_on_all():
+    async with virtual_cluster() as cluster:
+        broken = set("abcdefghij")
+        add_nodes_with_a_mesh(cluster, sorted(broken), broken)
+        cluster.add_pool("team", a_spec(), ready=1)
+        await asyncio.sleep(2)
+        broken.clear()
+        await asyncio.sleep(20)
+
+        assert cluster.pool_condition("team")["reason"] == "Full"
+        assert not any(node.health.namespaces for node in cluster.leader.state.fleet.nodes.values())
+
+
+@in_virtual_time
+async def test_pool_that_fails_on_every_node_asks_for_no_further_one():
+    async with virtual_cluster(settings=Settings(scheduler_after_seconds=1)) as cluster:
+        add_nodes_with_a_mesh(cluster, "ab", broken="ab")
+        unbound = []
+        cluster.api.pod_watchers.append(lambda pod: pod.unbound and unbound.append(pod.name))
+
+        cluster.add_pool("team", a_spec(), ready=4)
+        await asyncio.sleep(90)
+
+        assert unbound == []
+
+
+async def test_mistyped_command_after_an_injected_init_container_fails_the_sandbox_at_once():
+    harness = Harness(a_fleet(a_node("a"), a_node("b")))
+    uid = harness.apply()
+    await harness.step(uid)
+    harness.pod()["spec"]["initContainers"] = [{"name": "init"}]
+    not_found = {"terminated": {"reason": "StartError", "exitCode": 128}}
+
+    harness.set_pod_status(**kubelet.status("Failed", not_found, init=kubelet.exited(0)))
+    await harness.step(uid)
+
+    assert harness.status()["phase"] == "Failed"
 
 
 async def test_init_container_counts_as_the_sandboxs_own_in_the_pod_of_an_earlier_release():
