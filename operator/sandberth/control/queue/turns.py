@@ -29,9 +29,9 @@ class OpenTurns(Generic[G]):
     def close(self, uid: str) -> None:
         self._places.pop(uid, None)
 
-    def count_success(self, uid: str) -> None:
-        if (place := self._places.pop(uid, None)) is not None:
-            self._failing_since_s.pop(place.ticket.namespace, None)
+    def count_success(self, uid: str, namespace: str) -> None:
+        self.close(uid)
+        self._failing_since_s.pop(namespace, None)
 
     def count_failure(self, uid: str, now_s: float) -> None:
         self._failing_since_s = {
