@@ -1,11 +1,14 @@
 """Tests that freed room goes at once, and cheaply, to the next in a backlog of many sizes."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
+from sandberth.control.queue import unschedulable
+from sandberth.control.sandboxes.queueing.order import QueueRules
 from sandberth.core.resources import ZERO, Resources
-from sandberth.kube.api.paths import capacity_path
+from sandberth.kube.api.paths import capacity_path, pod_path
 from tests.support.builders import GIB
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
@@ -142,3 +145,24 @@ async def test_freed_room_does_not_wait_for_the_rest_of_a_round():
         await asyncio.sleep(1)
 
         assert decisions[0] < 5
+
+
+@in_virtual_time
+async def test_ending_pods_at_a_ceiling_cause_a_bounded_search(monkeypatch):
+    monkeypatch.setattr(unschedulable, "_MAX_NAMESPACES_SEARCHED_PER_SECOND", 100)  # One search in 0.4 s.
+    async with virtual_cluster() as cluster:
+        cluster.background["a"] = Resources(0, 15 * GIB)
+        cluster.add_node("a")
+        await asyncio.sleep(1)
+        for number in range(40):
+            cluster.submit(f"team-{number // 4}", f"box-{number}", a_spec(memory=f"{512 + number % 4}Mi", limit="2Gi"))
+        await asyncio.sleep(8)
+
+        with patch.object(QueueRules, "eligible", autospec=True, side_effect=QueueRules.eligible) as searched:
+            for _ in range(40):
+                cluster.add_other_pod("a", cpu="1m")
+                await asyncio.sleep(0.05)
+                cluster.api.remove(pod_path("other", "a"))
+
+        searches = searched.call_count / 4  # Each tries the head of every size.
+        assert 0 < searches <= 6
