@@ -29,6 +29,14 @@ class ClusterUsage:
         for learned in self.learned.values():
             learned.count_placement(profile)
 
+    def undo_placement(self, reserved: Allocation) -> None:
+        """Record that a reservation gets no Pod, and so tests no estimate."""
+        pod = self._pods.get(reserved)
+        if pod is None or pod.warm:
+            return
+        for learned in self.learned.values():
+            learned.undo_placement(pod.profile)
+
     def of_pod(self, allocation: Allocation) -> PodUsage | None:
         """Return a Pod's usage, even if the Pod is only planned, or None if it is part of the background."""
         if not allocation.is_placed:
