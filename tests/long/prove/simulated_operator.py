@@ -102,7 +102,9 @@ class SimulatedOperator:
             metrics=_NullMetrics(),
             stores=SimpleNamespace(pods=self.pods),
             ledger=self.ledger,
-            fleet=SimpleNamespace(images=Images(), by_name=lambda _: None, pod_claimed=self.fleet.pod_claimed),
+            fleet=SimpleNamespace(
+                images=Images(), usage=self.fleet.usage, by_name=lambda _: None, pod_claimed=self.fleet.pod_claimed
+            ),
             pods_of=self.pods_of,
             warm=SimpleNamespace(apply_pod=lambda _old, _new: None),
             suppress_requeue=lambda _: nullcontext(),
