@@ -23,6 +23,7 @@ class PlacingNotes:
     has_rebuilt_pod: bool = False  # True once its Pod was rebuilt immediately after a rejection that may be avoidable.
     has_replaced_ineffective_pod: bool = False  # True once its unbound Pod was replaced for failing to get a node.
     pod_with_outdated_flags: str | None = None  # The UID of the last unbound Pod that was replaced for that reason.
+    pod_with_hidden_gate: str | None = None  # The UID of a pinned Pod whose scheduling gate its dry run did not show.
     waiting_since_s: float | None = None
     dry_run_pod: PodFacts | None = None  # Its Pod as the last dry run returned it, with the changes of admission.
     dry_run_source: str = ""  # What that Pod was built from, as `source_of` describes it.
@@ -33,6 +34,12 @@ class PlacingNotes:
 
     def is_replaced_for_flags(self, pod: PodFacts | None) -> bool:
         return pod is not None and not pod.bound and pod.uid == self.pod_with_outdated_flags
+
+    def note_hidden_gate(self, pod: PodFacts) -> None:
+        """Remember a pinned Pod if it has a scheduling gate although its dry run had none."""
+        dry_run_had_no_gate = self.dry_run_pod is not None and not self.dry_run_pod.gates
+        if pod.gates and pod.node_name and dry_run_had_no_gate:
+            self.pod_with_hidden_gate = pod.uid
 
     def waited_seconds(self, now_s: float) -> float:
         return 0.0 if self.waiting_since_s is None else now_s - self.waiting_since_s
