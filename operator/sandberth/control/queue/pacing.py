@@ -45,6 +45,7 @@ class RoundPacer:
         self._round = Alarm(self._begin_round)
         self._follow_up = Alarm(self.schedule)
         self._recheck = Alarm(self._run_recheck)
+        self._is_recheck_due = False  # Reports go on causing offers until the next round shows who is still blocked.
 
     @property
     def is_coming(self) -> bool:
@@ -52,7 +53,7 @@ class RoundPacer:
 
     @property
     def is_rechecking(self) -> bool:
-        return self._recheck.is_set
+        return self._recheck.is_set or self._is_recheck_due
 
     def schedule(self) -> None:
         """Ask for a round as soon as the limit on retries allows."""
@@ -78,11 +79,11 @@ class RoundPacer:
         self._not_before_s += retries / MAX_RETRIES_PER_SECOND
 
     def _run_recheck(self) -> None:
-        if self._follow_up.is_set:
-            self.schedule_recheck()  # The Sandbox is still blocked, so reports must go on causing offers.
-        else:
+        self._is_recheck_due = True
+        if not self._follow_up.is_set:
             self.schedule()
 
     def _begin_round(self) -> None:
         self._follow_up.cancel()
+        self._is_recheck_due = False
         self._run_round()

@@ -10,7 +10,7 @@ from sandberth.control.sandboxes.queueing.order import QueueRules
 from sandberth.core.resources import ZERO, Resources
 from sandberth.kube.api.paths import capacity_path, pod_path
 from tests.support.builders import GIB
-from tests.support.virtualcluster import a_spec, virtual_cluster
+from tests.support.virtualcluster import REPORT_SECONDS, a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
 DECISIONS = "sandberth_placement_seconds_count"
@@ -84,6 +84,28 @@ async def test_report_below_the_ceiling_is_used_at_once(waited_seconds):
         await asyncio.sleep(0.2)
 
         assert placed(cluster) == ["box"]
+
+
+@pytest.mark.slow
+@in_virtual_time
+async def test_rechecks_end_when_nothing_is_blocked_although_reports_never_pause():
+    nodes = 330  # A report comes every 60 ms.
+    async with virtual_cluster() as cluster:
+        cluster.background["n0"] = Resources(0, 15 * GIB)
+        for number in range(nodes):
+            cluster.add_node(f"n{number}")
+            await asyncio.sleep(REPORT_SECONDS / nodes)
+        add_sizes_that_never_fit(cluster, count=50)
+        cluster.submit("team", "box", a_spec(limit="2Gi") | {"placement": {"nodeSelector": {"name": "n0"}}})
+        await asyncio.sleep(3)
+        assert "ceiling" in cluster.message_of("team", "box")
+
+        cluster.delete("team", "box")
+        await asyncio.sleep(15)
+        before = cluster.leader.metric(DECISIONS)
+        await asyncio.sleep(20)
+
+        assert cluster.leader.metric(DECISIONS) == before
 
 
 @in_virtual_time
