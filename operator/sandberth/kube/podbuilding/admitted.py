@@ -11,9 +11,12 @@ from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.pods import PodFacts
 
 # Every API server adds these.
-_USUAL_TOLERATIONS = frozenset(
+_DEFAULT_TOLERATIONS = frozenset(
     PodToleration(f"node.kubernetes.io/{state}", "Exists", "", "NoExecute") for state in ("not-ready", "unreachable")
 )
+# The admission plugin PodTolerationRestriction, which AKS enables, adds this to every Pod with requests.
+_MEMORY_PRESSURE = PodToleration("node.kubernetes.io/memory-pressure", "Exists", "", "NoSchedule")
+_USUAL_TOLERATIONS = _DEFAULT_TOLERATIONS | {_MEMORY_PRESSURE}
 
 
 def changes_placement(asked: Requirements, sent: Mapping[str, Any], stored: Mapping[str, Any], pod: PodFacts) -> bool:
@@ -39,6 +42,11 @@ def with_admitted_nodes(asked: Requirements, pod: PodFacts) -> Requirements:
         return asked
     own = asked.constraints
     constraints = constraints_of(pod.unbound.node_rules, architecture=own.architecture, volumes=own.volumes)
+    # Only the key is compared, because the plugin's toleration replaces a narrower one of the Sandbox.
+    tolerates_memory_pressure = any(each.key == _MEMORY_PRESSURE.key for each in own.tolerations)
+    if not tolerates_memory_pressure:
+        tolerations = tuple(each for each in constraints.tolerations if each != _MEMORY_PRESSURE)
+        constraints = replace(constraints, tolerations=tolerations)
     if (added := (OS_LABEL, own.operating_system)) in constraints.node_selector:
         # The operator has added this label for autoscalers. Its own rule also accepts a node that lacks it.
         selector = tuple(each for each in constraints.node_selector if each != added)
