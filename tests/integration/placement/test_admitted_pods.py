@@ -1,9 +1,11 @@
 """Tests that a Sandbox runs wherever the same plain Pod would, whatever admission adds to it."""
 
+import time
 from contextlib import ExitStack
 
 import pytest
 
+from tests.integration.conftest import UNSCHEDULABLE_AFTER_SECONDS
 from tests.integration.support.applying import an_image_spec
 from tests.integration.support.bursts import apply_all
 from tests.integration.support.cli import run_command
@@ -28,9 +30,9 @@ BOTH_PATHS = pytest.mark.parametrize(
 def admission_adds(objects, namespace, kubectl, tmp_path):
     with ExitStack() as stack:
 
-        def add(path, value, sign):
+        def add(path, value, sign, **options):
             patch = [{"op": "add", "path": path, "value": value}]
-            stack.enter_context(mutating_webhook(objects, namespace, tmp_path, patch))
+            stack.enter_context(mutating_webhook(objects, namespace, tmp_path, patch, **options))
             probe = ("run", "probe", "-n", namespace, "--image=busybox", "--dry-run=server", "-o", "json")
             wait_for(lambda: sign in kubectl(*probe, check=False).stdout, what="the webhook is called")
 
@@ -90,6 +92,21 @@ def test_sandbox_gets_its_node_once_a_scheduling_gate_is_removed(node_group, adm
     objects.patch("Pod", "box", {"spec": {"schedulingGates": None}}, namespace)
 
     assert node_group.running("box")["placement"]["attempt"] == 1
+
+
+def test_pinned_pod_outwaits_a_gate_that_dry_runs_do_not_show(node_group, admission_adds, objects, namespace):
+    node = node_group.add_node()
+    skips_dry_runs = "!request.dryRun || request.name == 'probe'"
+    admission_adds("/spec/schedulingGates", [{"name": GATE}], GATE, condition=skips_dry_runs)
+
+    node_group.apply("box", a_sized_template({"cpu": "1"}, topologySpreadConstraints=SPREAD))
+    wait_for(lambda: "scheduling gates" in str(node_group.status("box")), what="the status names the gate")
+    uid = objects.get("Pod", "box", namespace)["metadata"]["uid"]
+    time.sleep(UNSCHEDULABLE_AFTER_SECONDS + 1)
+    objects.patch("Pod", "box", {"spec": {"schedulingGates": None}}, namespace)
+
+    assert node_group.running("box")["nodeName"] == node
+    assert objects.get("Pod", "box", namespace)["metadata"]["uid"] == uid
 
 
 def test_image_locality_uses_the_name_that_admission_gives_the_image(node_group, admission_adds, objects, namespace):

@@ -32,6 +32,7 @@ def mutating_webhook(
     *,
     may_answer: Event | None = None,
     timeout_seconds: int = 10,
+    condition: str = "true",
 ) -> Iterator[None]:
     """Apply a JSON patch to every Pod that is created in a namespace. The webhook hangs until `may_answer` is set."""
 
@@ -49,6 +50,7 @@ def mutating_webhook(
             "clientConfig": {"url": f"{server.url}/", "caBundle": bundle},
             "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}],
             "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
+            "matchConditions": [{"name": "condition", "expression": condition}],
             "sideEffects": "None",
             "timeoutSeconds": timeout_seconds,
             "admissionReviewVersions": ["v1"],

@@ -10,6 +10,7 @@ from tests.support.virtualcluster import a_spec, slower_polls, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
 GATED = "spec.nodeName: Forbidden: nodeName cannot be set until all schedulingGates have been cleared"
+GATED_CONDITION = {"type": "PodScheduled", "status": "False", "reason": "SchedulingGated", "message": "it is gated"}
 SPREAD = [{"maxSkew": 1, "topologyKey": "name", "whenUnsatisfiable": "DoNotSchedule"}]
 
 
@@ -104,7 +105,11 @@ def add_gates_to_box(api, *, is_gated):
 
     async def create_pod(body):
         real_requests.append(body)
-        return await create(body)
+        pod, warnings = await create(body)
+        if pod["spec"].get("schedulingGates"):
+            pod["status"]["conditions"] = [GATED_CONDITION]
+            pod = api.store(pod_path("team", "box"), pod)
+        return pod, warnings
 
     api.dry_run_pod = admit
     api.create_pod = create_pod
