@@ -10,6 +10,7 @@ from math import inf
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.telemetry.redaction import redact_error
+from sandberth.core.nodes.constraints import Constraints
 from sandberth.core.placement.eligibility import FULL_BY_OWN_RULES, rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
@@ -18,6 +19,7 @@ from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.retries import at_least_retry_after
 from sandberth.kube.podbuilding.admitted import as_admitted
+from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.kube.resources.pods import PodFacts
 
@@ -142,7 +144,9 @@ class FullNodes:
         if new.marks_full_node:
             self._labelled[new.uid] = new
         if new.unbound is not None and new.unbound.asks_for_node and new.full_node_term is not None:
-            requirements = Requirements(new.nominal, new.requests, namespace=new.namespace)
+            # An autoscaler goes by all of the Pod's tolerations, also by one that placement ignores.
+            tolerating = Constraints(tolerations=constraints_of(new.unbound.node_rules).tolerations)
+            requirements = Requirements(new.nominal, new.requests, constraints=tolerating, namespace=new.namespace)
             self._waiting[new.uid] = as_admitted(requirements, new)
 
 

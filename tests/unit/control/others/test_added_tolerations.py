@@ -4,7 +4,11 @@ import asyncio
 
 import pytest
 
+from sandberth.control.nodes.fullnodes import FullNodes
+from sandberth.control.settings import Settings
+from sandberth.core.resources import Resources
 from sandberth.kube.api.paths import node_path
+from tests.support.builders import GIB
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
@@ -50,3 +54,23 @@ async def test_only_a_sandboxs_own_toleration_lets_it_onto_a_node_under_memory_p
         await asyncio.sleep(10)
 
         assert ("box" in cluster.running()) == should_run
+
+
+@pytest.mark.parametrize("tolerations", [[], [ADDED]], ids=["added by admission", "its own"])
+@in_virtual_time
+async def test_node_under_memory_pressure_is_marked_as_full_for_a_pod_that_tolerates_it(tolerations):
+    async with virtual_cluster(settings=Settings(scheduler_after_seconds=1)) as cluster:
+        api = cluster.api
+        full_nodes = FullNodes(cluster.leader.state)
+        add_toleration(api, sidecars=[])
+        cluster.add_node("a")
+        cluster.submit("team", "first", a_spec())
+        await asyncio.sleep(3)
+        cluster.background["a"] = Resources(0, 15 * GIB)
+        api.store(node_path("a"), api.objects[node_path("a")] | {"spec": {"taints": [TAINT]}})
+        await asyncio.sleep(40)
+
+        cluster.submit("team", "box", a_spec(limit="2Gi") | {"placement": {"tolerations": tolerations}})
+        await asyncio.sleep(10)
+
+        assert [pod.node_name for pod in full_nodes.plan()] == ["a"]
