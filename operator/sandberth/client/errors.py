@@ -32,12 +32,14 @@ SandberthError
 """
 
 import errno
+import re
 from collections.abc import Mapping
 from typing import Self
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
 
+_LACKS_ROLE_FOR_SANDBOXES = re.compile(r'cannot \w+ resource "sandboxes"')
 _MAX_OUTPUT_SHOWN = 2_000
 
 
@@ -214,6 +216,12 @@ class Forbidden(ApiError):  # noqa: N818
 
     def __init__(self, error: ApiError, verb: str, resource: str, namespace: str) -> None:
         message = f"{verb} {resource} in namespace {namespace} is not allowed: {error.message}"
+        lacks_role = _LACKS_ROLE_FOR_SANDBOXES.search(error.message) is not None  # A quota is also Forbidden.
+        if lacks_role:
+            message += (
+                ". Is that the right namespace? Choose another with Client(namespace=NAME), or with "
+                "`kubectl config set-context --current --namespace=NAME`"
+            )
         super().__init__(error.status, error.reason, message, details=error.details)
         self.verb = verb
         self.resource = resource

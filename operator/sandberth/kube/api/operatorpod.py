@@ -27,7 +27,10 @@ def selector_of(program: str) -> str:
 
 def scheduler_inspector_hint(namespace: str) -> str:
     """Return how to get permission to read the scheduler's Lease and decisions."""
-    return f"have an administrator bind the Role sandberth-scheduler-inspector in {namespace} to you"
+    return (
+        f"have an administrator bind the Role sandberth-scheduler-inspector in {namespace} to you, "
+        "which shows Sandberth's Pods and the scheduler's decisions for all teams"
+    )
 
 
 def leading_pod(pods: Iterable[Object], lease: Object | None, program: str = "operator") -> Object:

@@ -13,50 +13,63 @@ def forbidden(user: str, verb: str, resource: str, group: str, where: str) -> Ap
     return ApiError(403, "Forbidden", message)
 
 
+IN_TEAM = 'in the namespace "team"'
+IN_CLUSTER = "at the cluster scope"
+
+
 @pytest.mark.parametrize(
-    ("error", "text"),
+    ("error", "opens", "command"),
     [
         (
-            forbidden("eve", "list", "sandboxes", "sandberth.dev", 'in the namespace "team"'),
-            (
-                "eve may not list sandboxes.sandberth.dev in namespace team; an administrator grants it with "
-                "`kubectl create rolebinding sandberth-view-eve --clusterrole=view --user=eve -n team`"
-            ),
+            forbidden("eve", "list", "sandboxes", "sandberth.dev", IN_TEAM),
+            "logs and ConfigMaps",
+            "rolebinding sandberth-view-eve --clusterrole=view --user=eve -n team",
         ),
         (
-            forbidden("eve", "list", "nodecapacities", "sandberth.dev", "at the cluster scope"),
-            (
-                "eve may not list nodecapacities.sandberth.dev in the whole cluster; an administrator grants it with "
-                "`kubectl create clusterrolebinding sandberth-view-eve --clusterrole=view --user=eve`"
-            ),
+            forbidden("eve", "list", "nodecapacities", "sandberth.dev", IN_CLUSTER),
+            "all teams' Pods and Sandboxes, with their variables",
+            "clusterrolebinding sandberth-inspector-eve --clusterrole=sandberth-inspector --user=eve",
         ),
         (
-            forbidden("system:serviceaccount:ci:bot", "list", "nodes", "", "at the cluster scope"),
-            (
-                "system:serviceaccount:ci:bot may not list nodes in the whole cluster; an administrator grants it with "
-                "`kubectl create clusterrolebinding sandberth-inspector-ci-bot --clusterrole=sandberth-inspector "
-                "--serviceaccount=ci:bot`"
-            ),
+            forbidden("system:serviceaccount:ci:bot", "list", "nodes", "", IN_CLUSTER),
+            "all teams' Pods and Sandboxes, with their variables",
+            "clusterrolebinding sandberth-inspector-ci-bot --clusterrole=sandberth-inspector --serviceaccount=ci:bot",
         ),
         (
-            forbidden("eve", "create", "sandboxes", "sandberth.dev", 'in the namespace "team"'),
-            (
-                "eve may not create sandboxes.sandberth.dev in namespace team; an administrator grants it with "
-                "`kubectl create rolebinding sandberth-edit-eve --clusterrole=edit --user=eve -n team`"
-            ),
+            forbidden("eve", "create", "sandboxes", "sandberth.dev", IN_TEAM),
+            "running Pods and reading Secrets",
+            "rolebinding sandberth-edit-eve --clusterrole=edit --user=eve -n team",
         ),
         (
-            forbidden("eve", "patch", "configmaps", "", 'in the namespace "sandberth-system"'),
-            (
-                "eve may not patch configmaps in namespace sandberth-system; an administrator grants it with "
-                "`kubectl create rolebinding sandberth-flags-editor-eve --clusterrole=sandberth-flags-editor "
-                "--user=eve -n sandberth-system`"
-            ),
+            forbidden("eve", "get", "configmaps", "", 'in the namespace "system"'),
+            "with their variables there",
+            "rolebinding sandberth-inspector-eve --clusterrole=sandberth-inspector --user=eve -n system",
+        ),
+        (
+            forbidden("eve", "patch", "configmaps", "", 'in the namespace "system"'),
+            "changing the flags",
+            "rolebinding sandberth-flags-editor-eve --clusterrole=sandberth-flags-editor --user=eve -n system",
         ),
     ],
 )
-def test_rbac_error_includes_the_command_that_grants_the_permission(error: ApiError, text: str) -> None:
-    assert rejection_message(error) == text
+def test_rbac_error_says_what_a_role_opens_and_how_to_grant_it(error: ApiError, opens: str, command: str) -> None:
+    said = rejection_message(error)
+
+    assert opens in said
+    assert said.endswith(f"`kubectl create {command}`")
+
+
+def test_forbidden_namespace_is_questioned_before_a_role_is_suggested() -> None:
+    said = rejection_message(forbidden("eve", "create", "sandboxes", "sandberth.dev", IN_TEAM))
+
+    assert said.startswith("eve may not create sandboxes.sandberth.dev in namespace team; is that the right namespace?")
+    assert said.index("-n NAME") < said.index("role edit")
+
+
+def test_forbidden_read_in_the_whole_cluster_first_suggests_asking_an_administrator() -> None:
+    said = rejection_message(forbidden("eve", "list", "nodes", "", IN_CLUSTER))
+
+    assert said.startswith("eve may not list nodes in the whole cluster; ask an administrator to run this command")
 
 
 def test_cli_keeps_the_server_message_of_a_403_that_rbac_did_not_cause() -> None:

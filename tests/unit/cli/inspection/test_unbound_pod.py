@@ -45,7 +45,7 @@ async def explained(pod, events=()):
             "12:05",
         ),
         ([an_event("default-scheduler", "FailedScheduling"), {"source": {}}], "NoAnswer", "docs/autoscalers.md"),
-        (None, "Forbidden", "sandberth-inspector"),
+        (None, "Forbidden", "the role view in this namespace"),
     ],
 )
 async def test_unbound_pod_is_explained_by_the_latest_event_of_an_autoscaler(events, reason, words):

@@ -144,7 +144,9 @@ def _is_above_zero(amount: str | None) -> bool:
 def _refusal(error: ApiError) -> _Unreadable:
     # Only the API server gives a reason. A kubelet's own 403 is about the API server's rights, not the user's.
     if error.reason == "Forbidden":
-        return _Unreadable(str(error), f"run this with get on nodes/proxy, or {_BY_HAND}")
+        return _Unreadable(
+            str(error), f"run this with get on nodes/proxy, which also allows commands in any Pod, or {_BY_HAND}"
+        )
     if error.status in {HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED} and not error.is_absence:
         return _Unreadable("its kubelet has /configz switched off (enableDebuggingHandlers: false)", _BY_HAND)
     return _Unreadable(str(error))

@@ -25,12 +25,12 @@ _OPTIONAL_POLICIES = {
     **dict.fromkeys(NETWORK_ADMISSION, "; it protects the network of closed Sandboxes"),
     **dict.fromkeys(UNBOUND_ADMISSION, "; it limits the permissions that the operator gets for unbound Pods"),
 }
-_INSPECTOR = "have an administrator bind the ClusterRole sandberth-inspector to you (docs/security.md)"
+INSPECTOR_FIX = "have an administrator bind the ClusterRole sandberth-inspector to you (docs/security.md)"
 
 
 def skipped(check: str, unread: Unread) -> Finding:
     """Return the finding of a check that could not read its input."""
-    fix = _INSPECTOR if unread.is_forbidden else ""
+    fix = INSPECTOR_FIX if unread.is_forbidden else ""
     return Finding(Severity.SKIPPED, check, f"cannot be read: {unread.why}", fix)
 
 

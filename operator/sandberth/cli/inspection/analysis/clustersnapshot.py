@@ -11,6 +11,7 @@ from http import HTTPStatus
 from random import Random
 from typing import Any
 
+from sandberth.cli.common.question import INSPECTOR_ALLOWS_IT
 from sandberth.control.api import Api
 from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.cluster import State
@@ -95,7 +96,7 @@ class ClusterSnapshot:
         """An error message if warm Pods exist but the user may not list SandboxPools, otherwise ""."""
         if self._may_list_pools or not self.uses_pools:
             return ""
-        return "you may not list SandboxPools; the ClusterRole sandberth-inspector of this version allows it"
+        return f"you may not list SandboxPools; {INSPECTOR_ALLOWS_IT}"
 
     def without_pod(self) -> int:
         """Return how many Sandboxes have no Pod yet because they are pending or being placed."""
@@ -114,7 +115,9 @@ class ClusterSnapshot:
     async def refresh(self) -> None:
         """Read the nodes, NodeCapacities, flags and pools again. Raises ApiError or Unreachable."""
         try:
-            await asyncio.gather(self._read_nodes(), self._read_capacities(), self._read_flags(), self._read_pools())
+            await asyncio.gather(self._read_nodes(), self._read_capacities(), self._read_pools())
+            # This comes last, so that a user without any rights is told of the role that has them all.
+            await self._read_flags()
         finally:
             self.now_s = self.state.now_s()
             self.state.ledger.expire_reports(self.now_s)

@@ -63,7 +63,7 @@ async def _autoscaler_answer(client: Client, pod: Object) -> Answer:
     except ApiError as error:
         if error.status != HTTPStatus.FORBIDDEN:
             raise
-        fix = "the ClusterRoles view and sandberth-inspector allow it"
+        fix = "the role view in this namespace allows it, and also shows its logs and ConfigMaps"
         return Answer("Forbidden", f"You may not list the Events in which autoscalers answer; {fix}")
     answers = [event for event in events if _kind_of(event) in _ANSWERS]
     if not answers:
