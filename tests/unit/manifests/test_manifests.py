@@ -80,7 +80,7 @@ def test_every_manifest_parses_and_has_a_kind_and_api_version(path: Path) -> Non
 @pytest.mark.parametrize("path", KUSTOMIZATIONS, ids=lambda path: str(path.relative_to(ROOT)))
 def test_kustomization_lists_all_files_of_its_folder_and_no_missing_ones(path: Path) -> None:
     kustomization = documents(path)[0]
-    named = [*kustomization.get("resources", ()), *kustomization.get("components", ())]
+    named = [*kustomization.get("resources", ()), *(kustomization.get("components") or ())]
     named += kustomization.get("configurations", ())
     resources = [(path.parent / name).resolve() for name in named]
 

@@ -31,6 +31,7 @@ def test_quota_is_that_of_the_page_and_fits_the_agents_and_the_pool_exactly(team
     assert int(quota["pods"]) == PODS_OF_A_TEAM
     assert int(quota["limits.cpu"]) == PODS_OF_A_TEAM * int(SIZE["cpu"])
     assert whole_bytes(quota["limits.memory"]) == PODS_OF_A_TEAM * whole_bytes(SIZE["memoryLimit"])
+    assert whole_bytes(quota["requests.ephemeral-storage"]) == PODS_OF_A_TEAM * whole_bytes(SIZE["ephemeralStorage"])
 
 
 @pytest.mark.parametrize(("cpus", "memory", "usage", "pods", "nodes"), ROWS)

@@ -5,5 +5,7 @@ namespace: team-a
 resources:
 - ../base
 - quota.yaml
+components:
+# - ../defaults  # Needs Kubernetes 1.36.
 transformers:
 - ../policy-names
