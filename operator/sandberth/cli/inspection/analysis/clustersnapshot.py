@@ -11,7 +11,7 @@ from http import HTTPStatus
 from random import Random
 from typing import Any
 
-from sandberth.cli.common.question import INSPECTOR_ALLOWS_IT
+from sandberth.cli.common.roles import INSPECTOR_ALLOWS_IT
 from sandberth.control.api import Api
 from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.cluster import State
