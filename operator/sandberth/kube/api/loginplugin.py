@@ -32,6 +32,7 @@ _EXTENSION = "client.authentication.k8s.io/exec"
 # The time limit for a credential plugin. It is long, because a person may have to log in with a browser.
 _TIMEOUT_SECONDS = 300.0
 _EARLY_SECONDS = 60.0  # Renew credentials this long before they expire.
+_RETRY_SECONDS = 5.0  # After a failed renewal, valid credentials are used for this long before the next try.
 _SHOWN_OUTPUT = 500
 _STDIN = 0
 _STDERR = 2
@@ -227,7 +228,7 @@ class LoginToken:
         if self.takes_long():
             with self._running:
                 if self.takes_long():
-                    self._renew()
+                    self._renew_or_keep_valid()
         return self._issued.token
 
     def takes_long(self) -> bool:
@@ -239,6 +240,16 @@ class LoginToken:
         with self._running:
             self._renew()
         return self._issued.token
+
+    def _renew_or_keep_valid(self) -> None:
+        try:
+            self._renew()
+        except LoginError:
+            now_s = self._clock()
+            has_logged_in = self.renew_at != -inf
+            if not has_logged_in or now_s >= self._issued.expires_at:
+                raise
+            self.renew_at = min(now_s + _RETRY_SECONDS, self._issued.expires_at)
 
     def _renew(self) -> None:
         issued = self._command.run()
