@@ -23,6 +23,7 @@ IDLE_SECONDS = 30.0
 # An open connection outlives a revoked permission, so a shell gets no command after this long.
 MAX_AGE_SECONDS = 120.0
 _MAX_IDLE_SHELLS = 256  # Each takes a file descriptor, and a process often has only 1,024.
+_SPARED_DESCRIPTORS = 64  # Under a lower limit, such as the 256 of macOS, idle shells leave this many to the program.
 _ANSWER_SECONDS = 2.0
 _MAX_ANSWER_BYTES = 2_000
 _TRUE_WORDS = frozenset({"1", "true", "yes", "on"})
@@ -98,7 +99,7 @@ class IdleShells:
         loop = asyncio.get_running_loop()
         expires_at = min(loop.time() + IDLE_SECONDS, shell.opened_at + MAX_AGE_SECONDS)
         self._timers[shell] = loop.call_at(expires_at, self._begin_closing, shell)
-        if len(self._timers) > _MAX_IDLE_SHELLS:
+        if len(self._timers) > _max_idle_shells():
             longest_idle = next(iter(self._timers))
             self._begin_closing(longest_idle)
 
@@ -147,6 +148,18 @@ class IdleShells:
         task = asyncio.create_task(shell.connection.aclose())
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
+
+
+def _max_idle_shells() -> int:
+    if not hasattr(os, "sysconf"):  # Windows has neither this nor such a limit.
+        return _MAX_IDLE_SHELLS
+    max_descriptors = os.sysconf("SC_OPEN_MAX")
+    is_unlimited = max_descriptors < 0
+    if is_unlimited:
+        return _MAX_IDLE_SHELLS
+    # Under a very low limit, sparing them all would end the reuse of shells.
+    available = max(max_descriptors - _SPARED_DESCRIPTORS, max_descriptors // 4)
+    return min(_MAX_IDLE_SHELLS, available)
 
 
 def _reuse_from_environment() -> bool:
