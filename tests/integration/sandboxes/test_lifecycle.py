@@ -1,6 +1,10 @@
 """Tests the normal lifecycle of a Sandbox: starting, running, exiting, expiring and being cleaned up."""
 
+import os
+import subprocess
+import sys
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
@@ -10,6 +14,7 @@ from tests.integration.support.harness import Objects, OperatorProgram, wait_for
 from tests.integration.support.history import History
 from tests.integration.support.node_group import condition
 from tests.integration.support.sandboxes import Sandboxes, attempt_of, ready_pod, simulate, wait_until_views_match_pods
+from tests.support import documents
 
 pytestmark = [pytest.mark.integration, pytest.mark.versions]
 
@@ -142,6 +147,25 @@ def test_a_finished_sandbox_never_gets_another_pod(sandboxes: Sandboxes) -> None
 
     assert sandboxes.pod() is None
     assert sandboxes.status() == before
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_script_of_the_manual_fails_only_for_a_job_that_its_shutdown_time_has_ended(sandboxes, cluster, hangs):
+    page = Path(__file__).parents[3] / "docs/lifetime.md"
+    script = "\n".join(documents.commands(page, "Did the program succeed?", r"sandberth|reason=\S+|test"))
+    sandboxes.apply("job", annotations={} if hangs else simulate(exit="0"))
+    if hangs:
+        sandboxes.has_phase("Running", "job")
+        sandboxes.patch("job", spec={"lifetime": {"shutdownTime": in_seconds(0)}})
+    path = f"{cluster.kubectl.parent}:{sys.prefix}/bin"
+    environment = os.environ | {"PATH": path, "KUBECONFIG": str(cluster.kubeconfig)}
+    script = script.replace(" job ", f" job -n {sandboxes.namespace} ")
+
+    result = subprocess.run(["/bin/sh", "-ec", script], env=environment, capture_output=True, text=True, check=False)
+
+    assert "is finished: Succeeded" in result.stdout
+    assert ("stopped at its shutdown time" in result.stderr) == hangs
+    assert result.returncode == (1 if hangs else 0)
 
 
 def test_running_sandbox_and_its_pod_are_stopped_at_the_shutdown_time(sandboxes: Sandboxes) -> None:

@@ -19,10 +19,11 @@ class Goal(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class WaitResult:
-    """The result of waiting for one Sandbox; `text` completes a sentence that begins with its name."""
+    """The result of waiting for one Sandbox; `text` and `warning` complete a sentence that begins with its name."""
 
     is_met: bool
     text: str
+    warning: str = ""
 
 
 def verdict(sandbox: Mapping[str, Any] | None, goal: Goal, *, existed: bool) -> WaitResult | None:
@@ -55,7 +56,8 @@ def _verdict_on_finished(sandbox: Mapping[str, Any], phase: str | None) -> WaitR
         expired = condition_of(sandbox, "Finished").get("reason") == FinishedReason.EXPIRED
         if expired and not sandbox["status"].get("startedAt"):
             return WaitResult(is_met=False, text=f"is finished, and never ran: {state_text(sandbox)}")
-        return WaitResult(is_met=True, text=f"is finished: {state_text(sandbox)}")
+        warning = "was stopped at its shutdown time, so its program may not have succeeded" if expired else ""
+        return WaitResult(is_met=True, text=f"is finished: {state_text(sandbox)}", warning=warning)
     if phase == Phase.FAILED:
         return WaitResult(is_met=False, text=f"is finished, without success: {state_text(sandbox)}")
     return None

@@ -35,7 +35,10 @@ def wait_for_sandboxes(
 
     The exit code is 1 on timeout, or if one can no longer reach it.
 
-    finished: the program has ended. A Failed Sandbox gives exit code 1.
+    finished: the program has ended. A Failed Sandbox gives exit code 1. One that was stopped at its shutdown time is
+    Succeeded, so it gives 0 and a warning. To tell them apart, see "Did the program succeed?" in docs/lifetime.md.
+
+    To select Sandboxes by label, use `kubectl wait -l`.
 
     Example: sandberth wait box --for finished --timeout 10m
     """
@@ -64,6 +67,8 @@ class _Waiting:
                 if not end.is_met:
                     raise NoAnswer(line)
                 typer.echo(line)
+                if end.warning:
+                    typer.echo(printable(f"sandberth: {QUALIFIED}{name} {end.warning}"), err=True)
                 self.left.remove(name)
 
 
