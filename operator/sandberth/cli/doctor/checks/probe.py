@@ -11,7 +11,7 @@ from ipaddress import ip_address, ip_network
 from typing import Literal
 
 from sandberth.cli.doctor.checks.finding import Finding, Severity, error, ok, warning
-from sandberth.client import AsyncClient, AsyncSandbox, SandberthError, SandboxFields, SandboxNotPlaced
+from sandberth.client import AsyncClient, AsyncSandbox, Forbidden, SandberthError, SandboxFields, SandboxNotPlaced
 from sandberth.kube.names import ALLOW_INTERNET_LABEL, PlacedReason
 
 _CHECK = "network probe"
@@ -110,6 +110,10 @@ async def probe_network(client: AsyncClient, image: str, placement: SandboxField
                 fix = f"probe a namespace that has the label {ALLOW_INTERNET_LABEL}=true"
                 findings.append(Finding(Severity.SKIPPED, _CHECK, text, fix))
             findings += await _try_dns(visitor, isolated, internet if is_allowed else None)
+    except Forbidden as failure:
+        refusal = failure.__cause__ or failure  # The client's own advice on choosing a namespace does not apply.
+        fix = "ask an administrator to run the probe, or name another namespace after --probe-network"
+        findings.append(error(_CHECK, f"it could not run: {refusal}", fix))
     except SandberthError as failure:
         fix = "correct that, or choose a --probe-image with python3"
         if isinstance(failure, SandboxNotPlaced) and failure.reason == PlacedReason.NO_ELIGIBLE_NODE:
