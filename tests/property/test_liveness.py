@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from sandberth.control.pools import controller, preemption, refill
-from sandberth.control.sandboxes import waiting
+from sandberth.control.sandboxes.waiting import queues as waiting
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.placement import keeping
 from tests.property.histories import History

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from sandberth.control.sandboxes.mergepatch import patched
+from sandberth.control.sandboxes.status.mergepatch import patched
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.paths import JSON_PATCH, MERGE_PATCH
 from sandberth.reporter.capacity import Capacity

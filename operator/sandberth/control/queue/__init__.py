@@ -1,1 +1,1 @@
-"""Provides work queues, backoff and concurrency limits."""
+"""Provides work queues and concurrency limits."""

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from sandberth.control.queue.quota import QuotaDemand
+from sandberth.control.sandboxes.waiting.quotaqueues import QuotaDemand
 from sandberth.core.nodes.constraints import Requirement
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.kube.resources.pods import PodFacts

@@ -4,7 +4,7 @@ import pytest
 
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.nodes.conditions import is_cpu_saturated
-from sandberth.control.sandboxes.mergepatch import patched
+from sandberth.control.sandboxes.status.mergepatch import patched
 from sandberth.kube import names
 from sandberth.kube.api.paths import node_path
 from sandberth.kube.resources.nodecapacity import NodeCapacity

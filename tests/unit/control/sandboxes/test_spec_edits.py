@@ -5,7 +5,7 @@ from unittest import mock
 
 import pytest
 
-from sandberth.control.sandboxes.endings import MAX_FAILED_STARTS
+from sandberth.control.sandboxes.reconcile.endings import MAX_FAILED_STARTS
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.resources.pods import REJECTION_PREFIX
 from tests.support.builders import a_fleet, a_node

@@ -6,7 +6,7 @@ import pytest
 
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.nodes.events import report_zombies
-from sandberth.control.sandboxes.events import report_long_waits
+from sandberth.control.sandboxes.status.events import report_long_waits
 from sandberth.control.telemetry.events import BURST, MIN_RESEND_SECONDS, REFILL_SECONDS, Events, InvolvedObject
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.placement.fleet import Node

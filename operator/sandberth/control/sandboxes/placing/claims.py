@@ -9,12 +9,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes import status as statuses
-from sandberth.control.sandboxes.endings import Cause, Ending
-from sandberth.control.sandboxes.result import DONE, Result
-from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.waiting import WaitQueues
-from sandberth.control.sandboxes.work import Work
+from sandberth.control.sandboxes.reconcile.endings import Cause, Ending
+from sandberth.control.sandboxes.reconcile.result import DONE, Result
+from sandberth.control.sandboxes.reconcile.work import Work
+from sandberth.control.sandboxes.status import building as statuses
+from sandberth.control.sandboxes.status.writer import StatusWriter
+from sandberth.control.sandboxes.waiting.queues import WaitQueues
 from sandberth.control.scheduling.admission import check_admission, is_admitted
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.scheduling.neighbours import repelling_nodes

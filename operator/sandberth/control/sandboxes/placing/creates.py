@@ -10,11 +10,11 @@ from pydantic import ValidationError
 from sandberth.control.cache.admissionhistory import is_avoidable
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.placing.actions import Wait, rejected
-from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
-from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.waiting import WaitQueues
-from sandberth.control.sandboxes.work import Work
+from sandberth.control.sandboxes.reconcile.reads import Reader
+from sandberth.control.sandboxes.reconcile.result import DONE, REQUEUE, Result
+from sandberth.control.sandboxes.reconcile.work import Work
+from sandberth.control.sandboxes.status.writer import StatusWriter
+from sandberth.control.sandboxes.waiting.queues import WaitQueues
 from sandberth.control.scheduling.admission import needs_non_root
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
 from sandberth.core.errors import SandberthError

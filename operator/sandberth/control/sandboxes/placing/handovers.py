@@ -28,12 +28,12 @@ from datetime import UTC, datetime
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.unclaimedends import UnclaimedEnds
-from sandberth.control.sandboxes.endings import Cause, Ending
-from sandberth.control.sandboxes.lifetime import LifetimeEnforcer
-from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
-from sandberth.control.sandboxes.steps import seconds_until_shutdown
-from sandberth.control.sandboxes.work import Work
+from sandberth.control.sandboxes.following.lifetime import LifetimeEnforcer
+from sandberth.control.sandboxes.reconcile.endings import Cause, Ending
+from sandberth.control.sandboxes.reconcile.reads import Reader
+from sandberth.control.sandboxes.reconcile.result import DONE, REQUEUE, Result
+from sandberth.control.sandboxes.reconcile.steps import seconds_until_shutdown
+from sandberth.control.sandboxes.reconcile.work import Work
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.names import SandboxCondition
 from sandberth.kube.podbuilding.launcher import ProgramError

@@ -1,1 +1,0 @@
-"""The rules around the queues in which Sandboxes wait. `../waiting.py` puts them together."""

@@ -1,0 +1,1 @@
+"""Builds and writes a Sandbox's status and Events."""

@@ -1,0 +1,1 @@
+"""Keeps the Sandboxes that wait for a node or for quota in order, and retries them."""

@@ -1,0 +1,171 @@
+"""Moves a Sandbox into and out of the queues for nodes and for quota. It is never in both."""
+
+import asyncio
+from collections.abc import Collection, Iterator
+from math import inf
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.sandboxes.reconcile.work import Work
+from sandberth.control.sandboxes.waiting.assumed import OpenTurns
+from sandberth.control.sandboxes.waiting.keeper import RoomKeeper
+from sandberth.control.sandboxes.waiting.nodequeue import NodeQueue
+from sandberth.control.sandboxes.waiting.order import Group, QueueRules, group_of
+from sandberth.control.sandboxes.waiting.quotaqueues import QuotaQueues
+from sandberth.control.sandboxes.waiting.retries import RetryTimers
+from sandberth.control.scheduling.priorities import Priorities
+from sandberth.control.scheduling.quota import quota_demand
+from sandberth.core.errors import SandberthError
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.keeping import KeptRoom
+from sandberth.core.placement.keys import DEPENDS_ON_NAMESPACE
+from sandberth.kube.api.retries import Failure, failure_of
+from sandberth.kube.names import PlacedReason
+
+SAFETY_NET_PAUSE_SECONDS = 240.0  # This leaves a minute for the sweep, so that retries are at most five minutes apart.
+
+
+class WaitQueues:
+    def __init__(self, state: State, retries: RetryTimers) -> None:
+        self._state = state
+        self._turns: OpenTurns[Group] = OpenTurns()
+        self.retries = retries
+        self.priorities = Priorities(state)
+        self.kept = KeptRoom(state.fleet)
+        rules = QueueRules(state, self.priorities, self.kept)
+        self.for_node: NodeQueue[Group] = NodeQueue(retries.retry_for_node, rules, state.now_s)
+        self.for_quota = QuotaQueues(retries.retry_within_quota, self.priorities.value, state.now_s)
+        self.keeper = RoomKeeper(state, self.for_node, self.kept)
+
+    # --- waiting for a node ---
+
+    def wait_for_node(
+        self, work: Work, requirements: Requirements, excluded: frozenset[str], rejections: Collection[Rejection]
+    ) -> float:
+        """Queue a Sandbox that no node can take. Return in how many seconds to retry it at the latest."""
+        self.for_quota.remove(work.uid)
+        group = group_of(requirements, excluded)
+        is_held_back = Rejection.KEPT in rejections
+        others_may_fit = not DEPENDS_ON_NAMESPACE.isdisjoint(rejections)
+        self.for_node.add(work.ticket, group, is_held_back=is_held_back, others_may_fit=others_may_fit)
+        # Kept room must time out even if nobody is chosen for it, because it also stops preemption.
+        has_kept_room = self.kept.has_room(work.uid)
+        if has_kept_room:
+            self.keeper.review()
+        if has_kept_room or others_may_fit:
+            self.for_node.recheck_later()
+        # Nodes on which kube-scheduler failed to bind the Pod are excluded until no other fits, which is now the case.
+        exclusions = work.notes.excluded
+        has_scheduled_retry = exclusions.schedule_unbindable_retry()
+        if has_scheduled_retry:
+            return exclusions.retry_unbindable_at_s - work.now_s
+        return inf
+
+    def keep_place(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> None:
+        """Let a Sandbox whose unbound Pod is being replaced wait for the room that the next one needs."""
+        if work.uid in self.for_node:
+            self.for_node.add(work.ticket, group_of(requirements, excluded))
+
+    def retry_without_node(self) -> None:
+        self.for_node.wake_soon()
+
+    async def run_safety_net(self) -> None:
+        """Retry waiting Sandboxes regularly, so that a missed wake-up only delays them."""
+        while True:
+            await asyncio.sleep(SAFETY_NET_PAUSE_SECONDS)
+            await self.for_node.sweep()
+
+    # --- waiting after a rejection ---
+
+    def back_off(self, work: Work, reason: PlacedReason, message: str) -> float:
+        """Pause a Sandbox whose Pod was rejected as invalid, or by a quota or policy. Return for how many seconds."""
+        pause = self._pause(work, reason)
+        if reason is PlacedReason.QUOTA_EXCEEDED:
+            self.for_quota.add_rejected(work.ticket, quota_demand(work.sandbox.spec), message)
+        else:
+            self.for_quota.remove(work.uid)
+        return pause
+
+    def quota_rejection_ahead(self, work: Work) -> str | None:
+        """Return why the Sandboxes ahead of this one in the queue for quota were rejected, if there are any."""
+        if not self.for_quota.has_queue(work.sandbox.namespace):
+            return None
+        return self.for_quota.rejection_ahead(work.ticket, quota_demand(work.sandbox.spec))
+
+    def hold_back_for_quota(self, work: Work) -> float:
+        """Queue a Sandbox behind others that wait for quota, and pause it. Return for how many seconds."""
+        self.for_quota.hold_back(work.ticket, quota_demand(work.sandbox.spec))
+        return self._pause(work, PlacedReason.QUOTA_EXCEEDED)
+
+    def _pause(self, work: Work, reason: PlacedReason) -> float:
+        self.for_node.remove(work.uid)
+        return self.retries.pause_after_rejection(work, reason)
+
+    def quota_errors(self) -> Iterator[tuple[str, str]]:
+        return self.for_quota.errors()
+
+    def retry_for_quota(self, namespace: str) -> None:
+        self.for_quota.retry_after_recount(namespace)
+
+    # --- leaving ---
+
+    def take_turn(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> None:
+        """Take a Sandbox out of the queue, because it has got room or a warm Pod."""
+        if self.for_node.was_overlooked(work.uid):
+            self._state.metrics.safety_net_placements.inc()
+        if work.uid in self.for_node:  # One that has not waited has no place to lose, and must not block others.
+            place = self.for_node.lineup.place_of(work.ticket, group_of(requirements, excluded), self._state.now_s())
+            self._turns.open(place)
+        self.for_node.remove_placed(work.ticket)
+
+    def undo_turn(self, uid: str) -> None:
+        """Give a Sandbox its place back, and its namespace the turn, if a failed write has left it without a Pod."""
+        if uid not in self._turns or uid in self.for_node:
+            return
+        now_s = self._state.now_s()
+        self._turns.count_failure(uid, now_s)
+        if (place := self._turns.place_at(uid, now_s)) is not None:
+            self.for_node.put_back(place)
+
+    def complete_turn(self, work: Work) -> None:
+        """Make a turn final, because the Sandbox has got a Pod with it."""
+        self._turns.count_success(work.uid, work.sandbox.namespace)
+
+    def end_turn(self, uid: str) -> None:
+        """Make a turn final, although the Sandbox has got no Pod with it."""
+        self._turns.close(uid)
+
+    def stop_waiting(self, work: Work) -> None:
+        """Remove a Sandbox from the queues for nodes and quota, because it has a Pod or needs none."""
+        work.notes.placing.waiting_since_s = None
+        self.forget(work.uid)
+
+    def forget(self, uid: str) -> None:
+        """Remove a Sandbox that is deleted or cannot be tried now, so that it does not block others."""
+        self.end_turn(uid)
+        self.leave_queues(uid)
+
+    def leave_queues(self, uid: str) -> None:
+        """Like `forget`, but its turn can still be undone."""
+        self.for_node.remove(uid)
+        self.for_quota.remove(uid)
+
+    def reset_error_backoff(self, uid: str) -> None:
+        """Forget a Sandbox's errors after a reconcile, unless it has only gone back to waiting while writes fail.
+
+        That needs no write. With their backoffs reset, a namespace's Sandboxes would reserve freed room without a gap.
+        """
+        seen = self._state.stores.sandboxes.get(uid) if uid in self.for_node else None
+        if seen is None or not self._turns.keeps_failing(seen.namespace, self._state.now_s()):
+            self.retries.forget_errors(uid)
+
+    def forget_if_failing(self, uid: str, error: SandberthError) -> None:
+        """Remove a Sandbox whose reconciles keep failing, so that it blocks no others."""
+        if not self._keeps_waiting(uid, failure_of(error)):
+            self.forget(uid)
+
+    def _keeps_waiting(self, uid: str, failure: Failure) -> bool:
+        errors = self.retries.errors_of(uid)
+        if uid in self._turns and failure is not Failure.REJECTED:
+            return self._turns.place_at(uid, errors.retry_at_s) is not None
+        return errors.in_a_row == 1 or failure is Failure.CONFLICT  # Keep-alive renewals cause conflicts.
