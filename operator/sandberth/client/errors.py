@@ -222,6 +222,8 @@ class Forbidden(ApiError):  # noqa: N818
                 ". Is that the right namespace? Choose another with Client(namespace=NAME), or with "
                 "`kubectl config set-context --current --namespace=NAME`"
             )
+        elif "status unknown for quota" in error.message:
+            message += ". Kubernetes has yet to count this quota, which takes up to five minutes after an installation"
         super().__init__(error.status, error.reason, message, details=error.details)
         self.verb = verb
         self.resource = resource

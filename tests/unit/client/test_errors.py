@@ -2,6 +2,7 @@
 
 import pytest
 
+from sandberth.client.errors import Forbidden
 from sandberth.client.rejections import denial_of, fields_of
 from sandberth.kube.api.errors import ApiError
 
@@ -51,3 +52,20 @@ def test_api_error_that_names_no_invalid_field_keeps_its_message() -> None:
     error = ApiError(400, "BadRequest", 'strict decoding error: unknown field "spec.imagee"')
 
     assert fields_of(error) == {"": 'strict decoding error: unknown field "spec.imagee"'}
+
+
+@pytest.mark.parametrize(
+    ("message", "advice"),
+    [
+        ('User "eve" cannot create resource "sandboxes" in API group "sandberth.dev"', "Is that the right namespace?"),
+        ("status unknown for quota: agents", "Kubernetes has yet to count this quota"),
+    ],
+)
+def test_forbidden_adds_advice_for_a_missing_role_or_an_uncounted_quota(message, advice):
+    assert advice in str(Forbidden(ApiError(403, "Forbidden", message), "create", "sandboxes", "team"))
+
+
+def test_forbidden_adds_no_advice_for_a_full_quota():
+    full = ApiError(403, "Forbidden", "exceeded quota: agents")
+
+    assert str(Forbidden(full, "create", "sandboxes", "team")).endswith(full.message)
