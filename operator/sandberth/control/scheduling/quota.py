@@ -6,11 +6,10 @@ The amounts come from the API server's message. The quota itself says which Pods
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
-from sandberth.control.sandboxes.waiting.quotaqueues import QuotaDemand
 from sandberth.core.nodes.constraints import Requirement
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.kube.resources.pods import PodFacts
@@ -18,6 +17,13 @@ from sandberth.kube.resources.sandbox import SandboxSpec
 
 _AMOUNTS = re.compile(r"requested: (\S+), used: (\S+), limited: (\S+)")
 _NAME = re.compile(r"exceeded quota: ([a-z0-9][-a-z0-9.]*), requested: ")
+
+
+class QuotaDemand(NamedTuple):
+    """What a Pod needs from quotas. It is equal for Pods that every quota treats alike."""
+
+    priority_class: str
+    digest: int
 
 
 def quota_demand(spec: SandboxSpec) -> QuotaDemand:

@@ -14,7 +14,7 @@ from sandberth.control.sandboxes.following.deletes import Remover
 from sandberth.control.sandboxes.following.evictions import Evictions
 from sandberth.control.sandboxes.following.lifetime import LifetimeEnforcer
 from sandberth.control.sandboxes.following.messages import after_start_deadline, terminal_ending
-from sandberth.control.sandboxes.following.slowstarts import describe_slow_start, is_in_ordinary_wait
+from sandberth.control.sandboxes.following.slowstarts import describe_slow_start
 from sandberth.control.sandboxes.following.starts import FailedStarts
 from sandberth.control.sandboxes.reconcile.endings import MAX_EVICTIONS, MAX_FAILED_STARTS, Cause, Ending, cause_of
 from sandberth.control.sandboxes.reconcile.reads import Reader
@@ -28,7 +28,7 @@ from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
-from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts, is_in_ordinary_wait
 
 _REPORT_UNBOUND_AFTER_SECONDS = 1.5
 _VOLUME_POLL_SECONDS = 30.0  # Claims are not watched.

@@ -13,23 +13,12 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import claim_path
 from sandberth.kube.names import Phase, SandboxCondition
 from sandberth.kube.podbuilding.template import claims_of, ephemeral_claims, mounted_objects
-from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import LONG_WAIT_SECONDS, SandboxSpec
 
 _PREFIX = "waits for "
 _MAX_CLAIMS_READ = 16
 _MISSING_CLAIM_POLL_SECONDS = 30.0  # Claims are not watched.
-
-
-def is_in_ordinary_wait(pod: PodFacts) -> bool:
-    """Return whether a Pod waits for kube-scheduler, or for its kubelet to finish a step of a normal start."""
-    if pod.phase != "Pending" or pod.deleting:
-        return False
-    if not pod.bound:
-        return pod.unschedulable is None
-    # A kubelet that has reported nothing gives nothing to name. If it is down, Ready soon says NodeUnreachable.
-    has_kubelet_reported = bool(pod.waiting_reason)
-    return has_kubelet_reported and pod.waiting_reason in ORDINARY_WAITS
 
 
 async def describe_slow_start(state: State, work: Work, pod: PodFacts, age_seconds: float) -> tuple[str, Result]:

@@ -2,15 +2,30 @@
 
 from dataclasses import dataclass
 from datetime import datetime
+from typing import NamedTuple
 
 from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.sandboxes.reconcile.notes import SandboxNotes
 from sandberth.control.sandboxes.reconcile.stages import attempt_number
-from sandberth.control.sandboxes.status.building import Stamp
-from sandberth.control.sandboxes.waiting.backlog import Ticket
 from sandberth.kube.names import Network, RunAs
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Decision, Sandbox, SandboxSpec, SandboxStatus
+
+
+class Ticket(NamedTuple):
+    """Identifies a Sandbox in a queue. Tickets sort by age, and are the same after a restart."""
+
+    created_s: float
+    first_version: int  # The resourceVersion at which it was first seen, which orders those of the same second.
+    uid: str
+    namespace: str
+
+
+class Stamp(NamedTuple):
+    """Says which generation of the spec a status describes, and when it was built."""
+
+    generation: int
+    now: datetime
 
 
 @dataclass(slots=True)

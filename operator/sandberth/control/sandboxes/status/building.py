@@ -3,8 +3,9 @@
 import re
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any
 
+from sandberth.control.sandboxes.reconcile.work import Stamp
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
@@ -28,13 +29,6 @@ _CLAIMING_MESSAGE = "waits for its warm Pod to be handed over"
 _WITHOUT_POD: Mapping[str, Any] = {"phase": Phase.PENDING, "node_name": None, "pod_name": None, "pod_ip": None}
 SCHEDULER_PREFIX = "kube-scheduler: "
 _ORDER: dict[str, int] = {condition: position for position, condition in enumerate(SandboxCondition)}
-
-
-class Stamp(NamedTuple):
-    """Says which generation of the spec a status describes, and when it was built."""
-
-    generation: int
-    now: datetime
 
 
 def with_condition(

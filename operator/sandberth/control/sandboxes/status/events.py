@@ -5,11 +5,11 @@ from pydantic import ValidationError
 from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.phases import PhaseCounts
-from sandberth.control.sandboxes.following.slowstarts import is_in_ordinary_wait
 from sandberth.control.telemetry.events import InvolvedObject
 from sandberth.kube import names
 from sandberth.kube.names import Phase, SandboxCondition
 from sandberth.kube.resources.objects import describe
+from sandberth.kube.resources.pods import is_in_ordinary_wait
 from sandberth.kube.resources.sandbox import LONG_WAIT_SECONDS, WAITS_FOR_POD
 
 

@@ -18,18 +18,11 @@ from itertools import count, islice
 from math import inf
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+from sandberth.control.sandboxes.reconcile.work import Ticket
+
 G = TypeVar("G", bound=Hashable)
 G_contra = TypeVar("G_contra", bound=Hashable, contravariant=True)
 Label = tuple[str, str]
-
-
-class Ticket(NamedTuple):
-    """Identifies a Sandbox in a queue. Tickets sort by age, and are the same after a restart."""
-
-    created_s: float
-    first_version: int  # The resourceVersion at which it was first seen, which orders those of the same second.
-    uid: str
-    namespace: str
 
 
 class Position(NamedTuple):

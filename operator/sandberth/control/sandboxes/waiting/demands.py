@@ -9,7 +9,7 @@ from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.reconcile.notes import NotesBySandbox
-from sandberth.control.sandboxes.waiting.backlog import Ticket
+from sandberth.control.sandboxes.reconcile.work import Ticket
 from sandberth.control.sandboxes.waiting.order import Group, requirements_of_head
 from sandberth.control.sandboxes.waiting.queues import WaitQueues
 from sandberth.control.scheduling.warmstart import Hit, find_warm_pod

@@ -5,7 +5,8 @@ from dataclasses import dataclass, field
 from itertools import tee
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes.waiting.backlog import Head, Label, Lineup, Position, Ticket
+from sandberth.control.sandboxes.reconcile.work import Ticket
+from sandberth.control.sandboxes.waiting.backlog import Head, Label, Lineup, Position
 from sandberth.control.sandboxes.waiting.nodequeue import NodeQueue
 from sandberth.control.sandboxes.waiting.order import Group, requirements_of_head
 from sandberth.core.placement.fit import Requirements

@@ -40,7 +40,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import Generic, TypeVar
 
-from sandberth.control.sandboxes.waiting.backlog import Head, Line, Lineup, Place, Ticket
+from sandberth.control.sandboxes.reconcile.work import Ticket
+from sandberth.control.sandboxes.waiting.backlog import Head, Line, Lineup, Place
 from sandberth.control.sandboxes.waiting.offers import OfferRules, Offers
 from sandberth.control.sandboxes.waiting.pacing import BATCH_SECONDS, MAX_RETRIES_PER_SECOND, Alarm, RoundPacer
 

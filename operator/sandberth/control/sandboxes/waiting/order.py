@@ -6,7 +6,8 @@ from math import inf
 from typing import NamedTuple
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes.waiting.backlog import Head, Label, Ticket
+from sandberth.control.sandboxes.reconcile.work import Ticket
+from sandberth.control.sandboxes.waiting.backlog import Head, Label
 from sandberth.control.scheduling.priorities import Priorities
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.keeping import KeptRoom

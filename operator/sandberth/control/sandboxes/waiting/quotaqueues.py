@@ -9,9 +9,10 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from math import inf
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
-from sandberth.control.sandboxes.waiting.backlog import Ticket
+from sandberth.control.sandboxes.reconcile.work import Ticket
+from sandberth.control.scheduling.quota import QuotaDemand
 
 # Wait this long after a Pod ends, while Kubernetes recounts the quota's usage. A Pod created before the recount is
 # rejected, and one created during it can go uncounted, so that the namespace exceeds its quota.
@@ -21,13 +22,6 @@ _RECOUNT_SECONDS = 0.25
 _TRUSTED_SECONDS_PER_GROUP = 0.5
 # A group that is still rejected after a Pod's end may be overtaken for this long, because it may lack another resource.
 _OVERTAKABLE_SECONDS = 1.0
-
-
-class QuotaDemand(NamedTuple):
-    """What a Pod needs from quotas. It is equal for Pods that every quota treats alike."""
-
-    priority_class: str
-    digest: int
 
 
 class QuotaRetry(Protocol):

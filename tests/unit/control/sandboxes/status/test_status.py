@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from sandberth.control.sandboxes.following.messages import exit_message, loss_message
+from sandberth.control.sandboxes.reconcile.work import Stamp
 from sandberth.control.sandboxes.status import building as statuses
-from sandberth.control.sandboxes.status.building import Stamp
 from sandberth.control.scheduling.explanation import decision_record, no_node_message, placed_message
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.choice import NodeChoice

@@ -8,8 +8,8 @@ from unittest import mock
 import pytest
 
 from sandberth.control.queue.limiter import Limiter
+from sandberth.control.sandboxes.reconcile.work import Ticket
 from sandberth.control.sandboxes.waiting import queues as waiting
-from sandberth.control.sandboxes.waiting.backlog import Ticket
 from sandberth.control.sandboxes.waiting.order import group_of
 from sandberth.core.placement.keeping import Need, Waiter
 from sandberth.core.placement.keys import NamespaceKeys

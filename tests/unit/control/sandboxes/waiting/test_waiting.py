@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from sandberth.control.sandboxes.reconcile.work import Ticket
 from sandberth.control.sandboxes.waiting import pacing
-from sandberth.control.sandboxes.waiting.backlog import Ticket
 from sandberth.control.sandboxes.waiting.nodequeue import NodeQueue
 
 
