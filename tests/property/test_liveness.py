@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from sandberth.control.pools import controller, preemption, refill
-from sandberth.control.sandboxes.waiting import queues as waiting
+from sandberth.control.sandboxes.waiting import queues
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.placement import keeping
 from tests.property.histories import History
@@ -31,7 +31,7 @@ MAX_HOLD_SECONDS = 3600
 
 @pytest.fixture(autouse=True)
 def _no_safety_net_and_slower_polls(monkeypatch):
-    monkeypatch.setattr(waiting, "SAFETY_NET_PAUSE_SECONDS", inf)
+    monkeypatch.setattr(queues, "SAFETY_NET_PAUSE_SECONDS", inf)
     monkeypatch.setattr(keeping, "TAKE_WITHIN_SECONDS", inf)
     # These polls would take most of the test's time.
     monkeypatch.setattr(preemption, "_INTERVAL_SECONDS", 3.0)

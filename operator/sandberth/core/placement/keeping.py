@@ -9,9 +9,9 @@ Two rules decide whether a Sandbox may take the node that was chosen for it:
 Both hold for claims too, except that a claim need not wait for those who fit beside it. Warm Pods give way to any
 Sandbox, so both are judged as if there were none.
 
-If nothing ends on a kept node, its room would be wasted. So after a timeout (the "patience") the node is released, and
-is not kept again for the same Sandbox until something ends there. Each release doubles the timeout, so that it
-eventually exceeds the lifetime of even long-running Sandboxes.
+If nothing ends on a kept node, its room would be wasted. So after a timeout the node is released, and is not kept
+again for the same Sandbox until something ends there. Each release doubles the timeout, so that it eventually
+exceeds the lifetime of even long-running Sandboxes.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -26,7 +26,7 @@ from sandberth.core.placement.parameters import Parameters
 
 TAKE_WITHIN_SECONDS = 30.0
 KEEP_AFTER_SECONDS = 20.0
-FIRST_PATIENCE_SECONDS = 30.0
+FIRST_TIMEOUT_SECONDS = 30.0
 # At most 1 + (number of nodes // NODES_PER_KEPT_NODE) nodes may be kept for waiting Sandboxes at a time.
 NODES_PER_KEPT_NODE = 20
 
@@ -42,7 +42,8 @@ class Waiter(NamedTuple):
     excluded: frozenset[str]
     position: tuple[Any, ...]
     since_s: float
-    # Of equal Sandboxes only the first may keep a node. Otherwise each would leave it unused for a patience of its own.
+    # Only the first of a group may keep a node. Otherwise, if nothing ends there, the next would keep it as soon as the
+    # first had timed out, and its room would stay unused for one timeout after another.
     may_keep: bool = True
     equals: int = 1  # How many waiting Sandboxes it stands for.
 
@@ -64,11 +65,11 @@ class _Keeping:
     # `release_at_s`.
     awaited: frozenset[str] = frozenset()
     release_at_s: float = 0.0
-    patience_seconds: float = FIRST_PATIENCE_SECONDS
+    timeout_seconds: float = FIRST_TIMEOUT_SECONDS
     # The nodes that were released because none of their Pods ended in time, each with those Pods' allocation keys.
     stalled: dict[str, frozenset[str]] = field(default_factory=dict)
-    # When each node that the Sandbox fits was first left to it, by UID.
-    offered_at_s: dict[str, float] = field(default_factory=dict)
+    # By the first rule: since when each node that the Sandbox fits has been kept for it, by UID.
+    kept_since_s: dict[str, float] = field(default_factory=dict)
 
 
 class KeptRoom:
@@ -92,25 +93,26 @@ class KeptRoom:
     def has_room(self, uid: str) -> bool:
         """Return whether either rule keeps room for a Sandbox."""
         keeping = self._by_uid.get(uid)
-        return keeping is not None and bool(keeping.node_uid or keeping.offered_at_s)
+        return keeping is not None and bool(keeping.node_uid or keeping.kept_since_s)
 
     def review(
         self, waiters: Sequence[Waiter], parameters: Parameters, now_s: float, queued: Container[str] = ()
     ) -> None:
         """Release the nodes of Sandboxes that are no longer `waiters` or cannot fit, and nodes where nothing ends.
 
-        One that is still `queued` keeps its patience, or namespaces that take turns would reset each other's.
+        One that is still `queued`, but no longer a head, remembers how far its timeout has grown. Otherwise two
+        namespaces that take turns at the front of a group would each begin with the shortest timeout every time.
         """
         by_uid = {waiter.uid: waiter for waiter in waiters}
         self._by_uid = {uid: keeping for uid, keeping in self._by_uid.items() if uid in by_uid or uid in queued}
         for uid, keeping in self._by_uid.items():
             if uid not in by_uid:
                 keeping.node_uid = None
-                keeping.offered_at_s.clear()
-            for node_uid in list(keeping.offered_at_s):
+                keeping.kept_since_s.clear()
+            for node_uid in list(keeping.kept_since_s):
                 node = self._fleet.nodes.get(node_uid)
                 if node is None or not _fits(node.without_warm_pods(), by_uid[uid], parameters, now_s):
-                    del keeping.offered_at_s[node_uid]
+                    del keeping.kept_since_s[node_uid]
         for uid, node_uid in self.nodes().items():
             keeping = self._by_uid[uid]
             node = self._fleet.nodes.get(node_uid)
@@ -120,11 +122,11 @@ class KeptRoom:
             remaining = keeping.awaited.intersection(node.account.allocations)
             if remaining != keeping.awaited:  # A Pod has ended.
                 keeping.awaited = remaining
-                keeping.release_at_s = now_s + keeping.patience_seconds
+                keeping.release_at_s = now_s + keeping.timeout_seconds
             elif now_s >= keeping.release_at_s:
                 keeping.node_uid = None
                 keeping.stalled[node_uid] = _working(node)
-                keeping.patience_seconds *= 2
+                keeping.timeout_seconds *= 2
 
     def need_ahead(
         self, asker: Waiter, node: Node, waiters: Iterable[Waiter], parameters: Parameters, now_s: float
@@ -177,15 +179,15 @@ class KeptRoom:
         node = need.node
         keeping = self._by_uid.setdefault(need.waiter.uid, _Keeping())
         if need.fits_now:
-            keeping.offered_at_s.setdefault(node.facts.uid, now_s)
+            keeping.kept_since_s.setdefault(node.facts.uid, now_s)
         elif keeping.node_uid is None:
             keeping.node_uid = node.facts.uid
             keeping.awaited = _working(node)
-            keeping.release_at_s = now_s + keeping.patience_seconds
+            keeping.release_at_s = now_s + keeping.timeout_seconds
 
     def _has_time_left(self, waiter: Waiter, now_s: float) -> bool:
         keeping = self._by_uid.get(waiter.uid) or _Keeping()
-        return now_s - min(keeping.offered_at_s.values(), default=now_s) < TAKE_WITHIN_SECONDS
+        return now_s - min(keeping.kept_since_s.values(), default=now_s) < TAKE_WITHIN_SECONDS
 
     def _may_keep(self, waiter: Waiter, node: Node) -> bool:
         keeping = self._by_uid.get(waiter.uid) or _Keeping()

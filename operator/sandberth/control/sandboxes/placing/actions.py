@@ -60,7 +60,7 @@ class Replace:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceForFlags:
-    """Delete the unbound Pod, because the next one will differ. The Sandbox keeps its place in the queue."""
+    """Delete the unbound Pod, because the next one will differ. The Sandbox keeps its position in the queue."""
 
     pod: PodFacts
     requirements: Requirements
@@ -92,7 +92,7 @@ class Until(Enum):
     CURRENT_BACKOFF = auto()
     QUOTA = auto()  # It joins the queue for quota.
     ROOM = auto()  # It joins the queue for nodes. The wait must have requirements, and a reason of WAITS_FOR_NODE.
-    ITS_TURN = auto()  # It stays where it is in the queue for nodes.
+    HEAD_IS_PLACED = auto()  # It stays where it is in the queue for nodes, behind an equal Sandbox.
 
 
 @dataclass(frozen=True, slots=True)

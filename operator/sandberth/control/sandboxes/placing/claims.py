@@ -122,21 +122,21 @@ class Claims:
         state = self._state
         sandbox = work.sandbox
         template = sandbox.spec.pod_template
-        found = self._find_in_turn(work, requirements, excluded)
+        found = self._find_in_order(work, requirements, excluded)
         if isinstance(found, Hit) and work.notes.claim.rejection:
             return Miss(found.cached_pool, MissReason.CLAIM_REJECTED, work.notes.claim.rejection)
         if isinstance(found, Hit) and template is not None:
             labels = pod_metadata(sandbox)["labels"]
             if terms := anti_affinity_terms(template.spec.get("affinity"), sandbox.namespace, labels):
                 excluded |= await repelling_nodes(state, terms)
-                found = self._find_in_turn(work, requirements, excluded)
+                found = self._find_in_order(work, requirements, excluded)
         while isinstance(found, Hit) and not is_admitted(state, found):
             if problem := await check_admission(state, found, sandbox, requirements):
                 return Miss(found.cached_pool, MissReason.CLAIM_REJECTED, problem)
-            found = self._find_in_turn(work, requirements, excluded)
+            found = self._find_in_order(work, requirements, excluded)
         return found
 
-    def _find_in_turn(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
+    def _find_in_order(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
         """Find a warm Pod on a node whose room no Sandbox ahead of this one needs."""
         keeper = self._waits.keeper
         ahead = None

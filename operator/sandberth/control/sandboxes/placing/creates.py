@@ -47,7 +47,7 @@ class Creates:
         except Unanswered as unanswered:
             return await self._schedule_retry(work, unanswered)
         work.notes.backoff.forget_rejections()
-        self._waits.complete_turn(work)
+        self._waits.finish_assumed(work)
         self._waits.for_quota.remove(work.uid)
         if pod is None or pod.unbound is not None:
             return REQUEUE  # The Pod is already deleted, or still needs a node.
@@ -63,7 +63,7 @@ class Creates:
             yield
         except BaseException:
             self._binder.cancel_unless_in_doubt(work.notes.attempts)
-            self._waits.undo_turn(work.uid)
+            self._waits.requeue_assumed(work.uid)
             raise
         self._adopt_own_write(work)
 

@@ -1,4 +1,4 @@
-"""Builds Sandbox statuses. It does no I/O, and `statuswriter.py` stores them."""
+"""Builds Sandbox statuses. It does no I/O, and `writer.py` stores them."""
 
 import re
 from collections.abc import Mapping

@@ -1,100 +1,77 @@
-"""Keeps the Sandboxes that wait for a node in the order in which they get room.
+"""Stores the Sandboxes that wait for a node, in groups, and finds their heads in the order of `order.py`.
 
-Priority comes first. At equal priority namespaces take turns, and inside a namespace the oldest Sandbox goes first.
+A group's first Sandbox usually stands for all: if it finds no node, neither would the others. But a ceiling or a
+failing node may reject one namespace and accept another (`core/placement/keys.py`), so a group can have further heads.
 
-The Sandboxes are grouped by their spec (`core/placement/keys.py`), and each group stands in a line. Its first Sandbox
-usually stands for all. But a ceiling or a failing node may reject one namespace and accept another. The "heads" of a
-line are therefore its first Sandbox, and each one that could find a node where all before it find none.
-
-A placement moves only one namespace, so a line stays sorted between decisions. Its heads change with every report, so
+A placement moves only one namespace, so a group stays sorted between decisions. Its heads change with every report, so
 they are never stored, and are searched only as far as the caller reads.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Hashable, Iterable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
 from heapq import merge
 from itertools import count, islice
 from math import inf
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple
 
 from sandberth.control.sandboxes.reconcile.work import Ticket
-
-G = TypeVar("G", bound=Hashable)
-G_contra = TypeVar("G_contra", bound=Hashable, contravariant=True)
-Label = tuple[str, str]
+from sandberth.control.sandboxes.waiting.order import GroupKey, Label, Position, QueueRules
+from sandberth.core.placement.fit import Requirements
 
 
-class Position(NamedTuple):
-    """The lowest gets room first."""
-
-    precedence: Any
-    turn: float
-    ticket: Ticket
-
-
-class Place(NamedTuple, Generic[G]):
-    """Holds what a Sandbox gives up when it gets a node, in case that comes to nothing."""
+class Entry(NamedTuple):
+    """Holds what a Sandbox needs to join the backlog, or to return to its former position."""
 
     ticket: Ticket
-    group: G
+    key: GroupKey
     since_s: float
     turn: int | None  # That of its namespace, if any Sandbox waited there.
 
 
-class OrderRules(Protocol[G_contra]):
-    def precedence(self, ticket: Ticket, group: G_contra) -> Any:
-        """Return a sort key that counts before turns and age, lowest first."""
-
-    def precedence_inputs(self) -> object:
-        """Return a value that changes whenever the precedence of any Sandbox does."""
-
-    def labels_of(self, group: G_contra) -> Iterable[Label]:
-        """Return labels that a node must have to suit a group."""
-
-    def uncovered(self, group: G_contra, namespaces: Iterable[str]) -> Iterable[str]:
-        """Return those of a line's namespaces whose oldest Sandbox is a head. They come in order."""
-
-
 @dataclass(slots=True, eq=False)
-class Line(Generic[G]):
-    group: G
-    label: Label | None  # The rarest of the group's labels. A node without it need not look at this line.
+class Group:
+    key: GroupKey
+    label: Label | None  # The rarest of the labels that it selects. A node without it need not look at this group.
     size: int = 0
     tickets: dict[str, list[Ticket]] = field(default_factory=dict)  # A sorted list for each namespace.
 
 
-class Head(NamedTuple, Generic[G]):
+class Head(NamedTuple):
     position: Position
-    line: Line[G]
+    group: Group
     is_first: bool
 
     @property
     def ticket(self) -> Ticket:
         return self.position.ticket
 
+    @property
+    def requirements(self) -> Requirements:
+        return replace(self.group.key.requirements, namespace=self.ticket.namespace)
 
-class _Member(NamedTuple, Generic[G]):
+
+class _Member(NamedTuple):
     ticket: Ticket
-    line: Line[G]
+    group: Group
     since_s: float
 
 
-class Lineup(Generic[G]):
-    """Holds the lines. It must not change while one of its iterators is in use."""
+class Backlog:
+    """Holds the groups. It must not change while one of its iterators is in use."""
 
-    def __init__(self, rules: OrderRules[G]) -> None:
+    def __init__(self, rules: QueueRules) -> None:
         self._rules = rules
-        self.lines: dict[G, Line[G]] = {}
-        self._lines_by_label: dict[Label | None, set[Line[G]]] = {}
-        self._lines_by_namespace: dict[str, set[Line[G]]] = {}
-        self._members: dict[str, _Member[G]] = {}  # By the Sandbox's UID.
+        self.groups: dict[GroupKey, Group] = {}
+        self._groups_by_label: dict[Label | None, set[Group]] = {}
+        self._groups_by_namespace: dict[str, set[Group]] = {}
+        self._members: dict[str, _Member] = {}  # By the Sandbox's UID.
         # A namespace goes to the back when it begins to wait, and whenever one of its Sandboxes gets a node.
         self._turns: dict[str, int] = {}
         self._next_turn = count()
         # A cache with the positions of each namespace's oldest Sandbox, and the inputs that it was sorted by.
-        self._sorted: dict[Line[G], list[Position]] = {}
-        self._precedence_inputs: object = None
+        self._sorted: dict[Group, list[Position]] = {}
+        self._position_inputs: object = None
 
     def __len__(self) -> int:
         return len(self._members)
@@ -104,114 +81,115 @@ class Lineup(Generic[G]):
 
     # --- single Sandboxes ---
 
-    def line_of(self, uid: str) -> Line[G] | None:
+    def group_of(self, uid: str) -> Group | None:
         member = self._members.get(uid)
-        return None if member is None else member.line
+        return None if member is None else member.group
 
     def since_s(self, uid: str, now_s: float) -> float:
         """Return when a Sandbox began to wait, which is now if it does not wait."""
         member = self._members.get(uid)
         return now_s if member is None else member.since_s
 
-    def position(self, ticket: Ticket, group: G) -> Position:
+    def position(self, ticket: Ticket, key: GroupKey) -> Position:
         """Return the position of a Sandbox, whether it waits or has just arrived."""
-        precedence = self._rules.precedence(ticket, group)
-        return Position(precedence, self._turns.get(ticket.namespace, inf), ticket)
+        turn = self._turns.get(ticket.namespace, inf)  # A namespace in which nobody waits would join at the back.
+        return self._rules.position(ticket, key, turn)
 
-    def place_of(self, ticket: Ticket, group: G, now_s: float) -> Place[G]:
-        """Return the place of a Sandbox, whether it waits or has just arrived."""
-        return Place(ticket, group, self.since_s(ticket.uid, now_s), self._turns.get(ticket.namespace))
+    def entry_for(self, ticket: Ticket, key: GroupKey, now_s: float) -> Entry:
+        """Return the entry of a Sandbox, whether it waits or has just arrived."""
+        return Entry(ticket, key, self.since_s(ticket.uid, now_s), self._turns.get(ticket.namespace))
 
     def in_order(self) -> list[str]:
         """Return the UIDs of all waiting Sandboxes."""
-        positions = sorted(self.position(member.ticket, member.line.group) for member in self._members.values())
+        positions = sorted(self.position(member.ticket, member.group.key) for member in self._members.values())
         return [position.ticket.uid for position in positions]
 
     # --- heads ---
 
-    def as_head(self, uid: str) -> Head[G] | None:
+    def as_head(self, uid: str) -> Head | None:
         member = self._members.get(uid)
         if member is None:
             return None
-        ticket, line, _ = member
-        if line.tickets[ticket.namespace][0] is not ticket:
+        ticket, group, _ = member
+        if group.tickets[ticket.namespace][0] is not ticket:
             return None
-        (heads,) = self.heads_by_line([line], up_to=self.position(ticket, line.group))
+        (heads,) = self.heads_by_group([group], up_to=self.position(ticket, group.key))
         return next((head for head in heads if head.ticket is ticket), None)
 
-    def heads(self) -> Iterable[Head[G]]:
-        """Return the heads of all lines, in order."""
-        return merge(*self.heads_by_line(self.lines.values()))
+    def heads(self) -> Iterable[Head]:
+        """Return the heads of all groups, in order."""
+        return merge(*self.heads_by_group(self.groups.values()))
 
-    def heads_for(self, node_labels: Iterable[Label], up_to: Position) -> Iterable[Head[G]]:
-        """Like `heads`, but only up to a position, and for the lines that a node with these labels may suit."""
-        lines = self.lines_for(node_labels)
-        return merge(*self.heads_by_line(lines, up_to)) if lines else ()
+    def heads_for(self, node_labels: Iterable[Label], up_to: Position) -> Iterable[Head]:
+        """Like `heads`, but only up to a position, and for the groups that a node with these labels may suit."""
+        groups = self.groups_for(node_labels)
+        return merge(*self.heads_by_group(groups, up_to)) if groups else ()
 
-    def lines_for(self, node_labels: Iterable[Label]) -> list[Line[G]]:
-        return [line for label in (None, *node_labels) for line in self._lines_by_label.get(label, ())]
+    def groups_for(self, node_labels: Iterable[Label]) -> list[Group]:
+        return [group for label in (None, *node_labels) for group in self._groups_by_label.get(label, ())]
 
     def relevant_labels(self, node_labels: Iterable[Label]) -> frozenset[Label]:
         """Return those of a node's labels that matter to `heads_for`."""
-        return frozenset(label for label in node_labels if label in self._lines_by_label)
+        return frozenset(label for label in node_labels if label in self._groups_by_label)
 
-    def heads_by_line(self, lines: Iterable[Line[G]], up_to: Position | None = None) -> list[Iterator[Head[G]]]:
-        inputs = self._rules.precedence_inputs()
-        if inputs != self._precedence_inputs:
-            self._precedence_inputs = inputs
+    def heads_by_group(self, groups: Iterable[Group], up_to: Position | None = None) -> list[Iterator[Head]]:
+        inputs = self._rules.position_inputs()
+        if inputs != self._position_inputs:
+            self._position_inputs = inputs
             self._sorted.clear()
-        return [self._heads_in(line, self._positions_in(line), up_to) for line in lines]
+        return [self._heads_in(group, self._positions_in(group), up_to) for group in groups]
 
-    def _positions_in(self, line: Line[G]) -> list[Position]:
-        if line not in self._sorted:
-            self._sorted[line] = sorted(self.position(tickets[0], line.group) for tickets in line.tickets.values())
-        return self._sorted[line]
+    def _positions_in(self, group: Group) -> list[Position]:
+        if group not in self._sorted:
+            self._sorted[group] = sorted(self.position(tickets[0], group.key) for tickets in group.tickets.values())
+        return self._sorted[group]
 
-    def _heads_in(self, line: Line[G], positions: list[Position], up_to: Position | None) -> Iterator[Head[G]]:
+    def _heads_in(self, group: Group, positions: list[Position], up_to: Position | None) -> Iterator[Head]:
         end = len(positions) if up_to is None else bisect_right(positions, up_to)
         if end > 0:
-            yield Head(positions[0], line, is_first=True)
+            yield Head(positions[0], group, is_first=True)
         if end > 1:
             by_namespace = {position.ticket.namespace: position for position in positions[:end]}
-            uncovered = self._rules.uncovered(line.group, by_namespace)
-            for namespace in islice(uncovered, 1, None):
-                yield Head(by_namespace[namespace], line, is_first=False)
+            with_head = self._rules.namespaces_with_head(group.key, by_namespace)
+            for namespace in islice(with_head, 1, None):
+                yield Head(by_namespace[namespace], group, is_first=False)
 
     # --- changes ---
 
-    def join(self, place: Place[G]) -> Line[G]:
-        """Add a Sandbox that is in no line."""
-        ticket = place.ticket
+    def join(self, entry: Entry) -> Group:
+        """Add a Sandbox that is in no group."""
+        ticket = entry.ticket
         namespace = ticket.namespace
-        line = self.lines.get(place.group) or self._open_line(place.group)
-        insort(line.tickets.setdefault(namespace, []), ticket)
-        line.size += 1
-        self._sorted.pop(line, None)
-        self._members[ticket.uid] = _Member(ticket, line, place.since_s)
-        self._lines_by_namespace.setdefault(namespace, set()).add(line)
-        if place.turn is not None:
-            self._set_turn(namespace, place.turn)
+        group = self.groups.get(entry.key) or self._open_group(entry.key)
+        insort(group.tickets.setdefault(namespace, []), ticket)
+        group.size += 1
+        self._sorted.pop(group, None)
+        self._members[ticket.uid] = _Member(ticket, group, entry.since_s)
+        self._groups_by_namespace.setdefault(namespace, set()).add(group)
+        if entry.turn is not None:
+            self._set_turn(namespace, entry.turn)
         elif namespace not in self._turns:
             self._set_turn(namespace, next(self._next_turn))
-        return line
+        return group
 
     def leave(self, uid: str) -> None:
-        ticket, line, _ = self._members.pop(uid)
+        ticket, group, _ = self._members.pop(uid)
         namespace = ticket.namespace
-        tickets = line.tickets[namespace]
+        tickets = group.tickets[namespace]
         del tickets[bisect_left(tickets, ticket)]
-        line.size -= 1
-        self._sorted.pop(line, None)
+        group.size -= 1
+        self._sorted.pop(group, None)
         if not tickets:
-            del line.tickets[namespace]
-            self._lines_by_namespace[namespace].remove(line)
-        if not self._lines_by_namespace[namespace]:
-            del self._lines_by_namespace[namespace]
+            del group.tickets[namespace]
+            self._groups_by_namespace[namespace].remove(group)
+        if not self._groups_by_namespace[namespace]:
+            del self._groups_by_namespace[namespace]
             del self._turns[namespace]
-        if not line.size:
-            self._close_line(line)
+        if not group.size:
+            self._close_group(group)
 
-    def send_to_back(self, namespace: str) -> None:
+    def end_turn(self, namespace: str) -> None:
+        """Send a namespace to the back."""
         if namespace in self._turns:
             self._set_turn(namespace, next(self._next_turn))
 
@@ -219,24 +197,24 @@ class Lineup(Generic[G]):
         if turn == self._turns.get(namespace):
             return
         self._turns[namespace] = turn
-        for line in self._lines_by_namespace[namespace] & self._sorted.keys():
-            positions = self._sorted[line]
+        for group in self._groups_by_namespace[namespace] & self._sorted.keys():
+            positions = self._sorted[group]
             old = next(each for each in positions if each.ticket.namespace == namespace)
             positions.remove(old)
-            insort(positions, Position(old.precedence, turn, old.ticket))
+            insort(positions, old._replace(turn=turn))
 
-    def _open_line(self, group: G) -> Line[G]:
-        rarest_label = min(self._rules.labels_of(group), key=self._line_count, default=None)
-        line = Line(group, rarest_label)
-        self.lines[group] = line
-        self._lines_by_label.setdefault(rarest_label, set()).add(line)
-        return line
+    def _open_group(self, key: GroupKey) -> Group:
+        rarest_label = min(self._rules.labels_of(key), key=self._group_count, default=None)
+        group = Group(key, rarest_label)
+        self.groups[key] = group
+        self._groups_by_label.setdefault(rarest_label, set()).add(group)
+        return group
 
-    def _line_count(self, label: Label) -> int:
-        return len(self._lines_by_label.get(label, ()))
+    def _group_count(self, label: Label) -> int:
+        return len(self._groups_by_label.get(label, ()))
 
-    def _close_line(self, line: Line[G]) -> None:
-        del self.lines[line.group]
-        self._lines_by_label[line.label].remove(line)
-        if not self._lines_by_label[line.label]:
-            del self._lines_by_label[line.label]
+    def _close_group(self, group: Group) -> None:
+        del self.groups[group.key]
+        self._groups_by_label[group.label].remove(group)
+        if not self._groups_by_label[group.label]:
+            del self._groups_by_label[group.label]

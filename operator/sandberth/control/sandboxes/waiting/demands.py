@@ -10,7 +10,7 @@ from pydantic import ValidationError
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.reconcile.notes import NotesBySandbox
 from sandberth.control.sandboxes.reconcile.work import Ticket
-from sandberth.control.sandboxes.waiting.order import Group, requirements_of_head
+from sandberth.control.sandboxes.waiting.order import GroupKey
 from sandberth.control.sandboxes.waiting.queues import WaitQueues
 from sandberth.control.scheduling.warmstart import Hit, find_warm_pod
 from sandberth.core.placement.bestofk import choose
@@ -32,18 +32,18 @@ class SandboxDemands:
     def demands_without_node(self) -> list[Demand]:
         """Return what the Sandboxes that wait for a node need, in the order in which they get room."""
         demands = []
-        counts: Counter[tuple[Group, NamespaceKey]] = Counter()
+        counts: Counter[tuple[GroupKey, NamespaceKey]] = Counter()
         kept = self._waits.kept.nodes()
         kept_for_earlier: frozenset[str] = frozenset()
-        for head in self._waits.for_node.lineup.heads():
+        for head in self._waits.for_node.backlog.heads():
             ticket = head.ticket
-            group = head.line.group
-            keys = NamespaceKeys(self._state.fleet, group.requirements, self._state.flags.parameters)
+            key = head.group.key
+            namespace_keys = NamespaceKeys(self._state.fleet, key.requirements, self._state.flags.parameters)
             if head.is_first:
-                for namespace, tickets in head.line.tickets.items():
-                    counts[group, keys.key_of(namespace)] += len(tickets)
-            count = counts[group, keys.key_of(ticket.namespace)]
-            demand = Demand(requirements_of_head(head), count, group.excluded | kept_for_earlier)
+                for namespace, tickets in head.group.tickets.items():
+                    counts[key, namespace_keys.key_of(namespace)] += len(tickets)
+            count = counts[key, namespace_keys.key_of(ticket.namespace)]
+            demand = Demand(head.requirements, count, key.excluded | kept_for_earlier)
             if self._can_claim_by_now(ticket.uid, demand):
                 self.retry_without_node()  # Preemption would delete the very Pod that it can take.
             else:

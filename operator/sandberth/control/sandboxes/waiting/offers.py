@@ -4,30 +4,16 @@ An offer reserves nothing, and its recipient may choose another node or none. It
 become the first that fits, and ends when none does. This module does no I/O.
 """
 
-from collections.abc import Collection, Container, Hashable
+from collections.abc import Collection, Container
 from heapq import merge
-from typing import Generic, Protocol, TypeVar
 
-from sandberth.control.sandboxes.waiting.backlog import Label, Lineup, OrderRules
-
-G = TypeVar("G", bound=Hashable)
-G_contra = TypeVar("G_contra", bound=Hashable, contravariant=True)
+from sandberth.control.sandboxes.waiting.backlog import Backlog
+from sandberth.control.sandboxes.waiting.order import QueueRules
 
 
-class OfferRules(OrderRules[G_contra], Protocol[G_contra]):
-    def labels_on(self, node_names: Collection[str]) -> set[Label]:
-        """Return the labels that any of these nodes has."""
-
-    def may_fit(self, group: G_contra, node_name: str) -> bool:
-        """Return whether a node has enough unreserved room. This is quick, and ignores the other rules."""
-
-    def eligible(self, group: G_contra, namespace: str, node_names: Collection[str]) -> list[str]:
-        """Return those of these nodes that could take such a Sandbox now."""
-
-
-class Offers(Generic[G]):
-    def __init__(self, lineup: Lineup[G], rules: OfferRules[G]) -> None:
-        self._lineup = lineup
+class Offers:
+    def __init__(self, backlog: Backlog, rules: QueueRules) -> None:
+        self._backlog = backlog
         self._rules = rules
         # The UID of the last recipient by the name of each node on offer, or None if it has had none yet.
         self._recipients: dict[str, str | None] = {}
@@ -39,7 +25,7 @@ class Offers(Generic[G]):
         return not uids.isdisjoint(self._recipients.values())
 
     def advance(self, undecided: Container[str | None]) -> list[str]:
-        """Pass on the offers, except those of `undecided` recipients. Return the UIDs of the new ones, in order."""
+        """Pass on each offer, unless its recipient is `undecided`. Return the UIDs of the new recipients, in order."""
         answered = {name: uid for name, uid in self._recipients.items() if uid not in undecided}
         next_by_node = self._first_fitting_heads(answered)
         for name in answered:
@@ -50,16 +36,17 @@ class Offers(Generic[G]):
         return list(dict.fromkeys(new_recipients))
 
     def _first_fitting_heads(self, node_names: Collection[str]) -> dict[str, str]:
-        """Return their UIDs by the name of the node. Heads are costly to find, so the quick checks come first."""
+        """Return the UID of the first head that fits each node, by the node's name."""
         if not node_names:
             return {}
+        # Heads are costly to find, so the quick checks come first.
         may_fit = self._rules.may_fit
-        lines = self._lineup.lines_for(self._rules.labels_on(node_names))
-        nodes_left = {name for name in node_names if any(may_fit(line.group, name) for line in lines)}
-        fitting_lines = [line for line in lines if any(may_fit(line.group, name) for name in nodes_left)]
+        groups = self._backlog.groups_for(self._rules.labels_on(node_names))
+        nodes_left = {name for name in node_names if any(may_fit(group.key, name) for group in groups)}
+        fitting_groups = [group for group in groups if any(may_fit(group.key, name) for name in nodes_left)]
         found = {}
-        for head in merge(*self._lineup.heads_by_line(fitting_lines)):
-            for name in self._rules.eligible(head.line.group, head.ticket.namespace, nodes_left):
+        for head in merge(*self._backlog.heads_by_group(fitting_groups)):
+            for name in self._rules.eligible(head.group.key, head.ticket.namespace, nodes_left):
                 found[name] = head.ticket.uid
                 nodes_left.remove(name)
             if not nodes_left:

@@ -1,4 +1,4 @@
-"""Times the offers and rounds of the queue for nodes. The table in `unschedulable.py` says what asks for them."""
+"""Times the offers and rounds of the queue for nodes. The table in `nodequeue.py` says what asks for them."""
 
 import asyncio
 from collections.abc import Callable, Sized
@@ -6,7 +6,7 @@ from collections.abc import Callable, Sized
 BATCH_SECONDS = 0.05  # Events within this time share one offer or round.
 MAX_RETRIES_PER_SECOND = 100  # In a full cluster, each retry checks every node.
 _RECHECK_SECONDS = 5.0
-_FOLLOW_UP_SECONDS_PER_LINE = 0.1
+_FOLLOW_UP_SECONDS_PER_GROUP = 0.1
 _MAX_FOLLOW_UP_SECONDS = 5.0
 
 
@@ -36,16 +36,16 @@ class Alarm:
 
 
 class RoundPacer:
-    """Calls `run_round`, which costs one retry for each of the `lines`. One round serves all who have asked for it."""
+    """Calls `run_round`, which costs one retry for each of the `groups`. One round serves all who have asked for it."""
 
-    def __init__(self, run_round: Callable[[], None], lines: Sized) -> None:
+    def __init__(self, run_round: Callable[[], None], groups: Sized) -> None:
         self._run_round = run_round
-        self._lines = lines
+        self._groups = groups
         self._not_before_s = 0.0
         self._round = Alarm(self._begin_round)
         self._follow_up = Alarm(self.schedule)
         self._recheck = Alarm(self._run_recheck)
-        self._is_recheck_due = False  # Reports go on causing offers until the next round shows who is still blocked.
+        self._is_recheck_due = False  # It stays due until the next round shows who is still blocked.
 
     @property
     def is_coming(self) -> bool:
@@ -53,6 +53,7 @@ class RoundPacer:
 
     @property
     def is_rechecking(self) -> bool:
+        """Whether a Sandbox has lately been blocked, so that each report of a node may help it."""
         return self._recheck.is_set or self._is_recheck_due
 
     def schedule(self) -> None:
@@ -62,13 +63,13 @@ class RoundPacer:
         now_s = asyncio.get_running_loop().time()
         self._not_before_s = max(self._not_before_s, now_s + BATCH_SECONDS)
         self._round.set(self._not_before_s - now_s)
-        self.count_retries(len(self._lines))
+        self.count_retries(len(self._groups))
 
     def schedule_follow_up(self) -> None:
-        """Ask for a round that will probably find nothing. The more it costs, the later it comes."""
-        other_lines = len(self._lines) - 1
-        if other_lines > 0:
-            self._follow_up.set(min(other_lines * _FOLLOW_UP_SECONDS_PER_LINE, _MAX_FOLLOW_UP_SECONDS))
+        """Ask for the round that follows an offer. It will probably find nothing, so a costlier one comes later."""
+        other_groups = len(self._groups) - 1
+        if other_groups > 0:
+            self._follow_up.set(min(other_groups * _FOLLOW_UP_SECONDS_PER_GROUP, _MAX_FOLLOW_UP_SECONDS))
         else:
             self.schedule()
 

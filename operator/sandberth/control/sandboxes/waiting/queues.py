@@ -6,10 +6,10 @@ from math import inf
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.reconcile.work import Work
-from sandberth.control.sandboxes.waiting.assumed import OpenTurns
+from sandberth.control.sandboxes.waiting.assumed import AssumedSandboxes
 from sandberth.control.sandboxes.waiting.keeper import RoomKeeper
 from sandberth.control.sandboxes.waiting.nodequeue import NodeQueue
-from sandberth.control.sandboxes.waiting.order import Group, QueueRules, group_of
+from sandberth.control.sandboxes.waiting.order import QueueRules, group_key
 from sandberth.control.sandboxes.waiting.quotaqueues import QuotaQueues
 from sandberth.control.sandboxes.waiting.retries import RetryTimers
 from sandberth.control.scheduling.priorities import Priorities
@@ -28,12 +28,12 @@ SAFETY_NET_PAUSE_SECONDS = 240.0  # This leaves a minute for the sweep, so that 
 class WaitQueues:
     def __init__(self, state: State, retries: RetryTimers) -> None:
         self._state = state
-        self._turns: OpenTurns[Group] = OpenTurns()
+        self._assumed = AssumedSandboxes()
         self.retries = retries
         self.priorities = Priorities(state)
         self.kept = KeptRoom(state.fleet)
         rules = QueueRules(state, self.priorities, self.kept)
-        self.for_node: NodeQueue[Group] = NodeQueue(retries.retry_for_node, rules, state.now_s)
+        self.for_node = NodeQueue(retries.retry_for_node, rules, state.now_s)
         self.for_quota = QuotaQueues(retries.retry_within_quota, self.priorities.value, state.now_s)
         self.keeper = RoomKeeper(state, self.for_node, self.kept)
 
@@ -44,11 +44,11 @@ class WaitQueues:
     ) -> float:
         """Queue a Sandbox that no node can take. Return in how many seconds to retry it at the latest."""
         self.for_quota.remove(work.uid)
-        group = group_of(requirements, excluded)
-        is_held_back = Rejection.KEPT in rejections
+        key = group_key(requirements, excluded)
+        met_kept_room = Rejection.KEPT in rejections
         others_may_fit = not DEPENDS_ON_NAMESPACE.isdisjoint(rejections)
-        self.for_node.add(work.ticket, group, is_held_back=is_held_back, others_may_fit=others_may_fit)
-        # Kept room must time out even if nobody is chosen for it, because it also stops preemption.
+        self.for_node.add(work.ticket, key, met_kept_room=met_kept_room, others_may_fit=others_may_fit)
+        # Kept room also protects warm Pods from later Sandboxes, so it must time out even if no decision asks for it.
         has_kept_room = self.kept.has_room(work.uid)
         if has_kept_room:
             self.keeper.review()
@@ -61,16 +61,16 @@ class WaitQueues:
             return exclusions.retry_unbindable_at_s - work.now_s
         return inf
 
-    def keep_place(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> None:
+    def keep_position(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> None:
         """Let a Sandbox whose unbound Pod is being replaced wait for the room that the next one needs."""
         if work.uid in self.for_node:
-            self.for_node.add(work.ticket, group_of(requirements, excluded))
+            self.for_node.add(work.ticket, group_key(requirements, excluded))
 
     def retry_without_node(self) -> None:
-        self.for_node.wake_soon()
+        self.for_node.schedule_round()
 
     async def run_safety_net(self) -> None:
-        """Retry waiting Sandboxes regularly, so that a missed wake-up only delays them."""
+        """Retry waiting Sandboxes regularly, so that a missed event only delays them."""
         while True:
             await asyncio.sleep(SAFETY_NET_PAUSE_SECONDS)
             await self.for_node.sweep()
@@ -92,9 +92,9 @@ class WaitQueues:
             return None
         return self.for_quota.rejection_ahead(work.ticket, quota_demand(work.sandbox.spec))
 
-    def hold_back_for_quota(self, work: Work) -> float:
+    def wait_behind_for_quota(self, work: Work) -> float:
         """Queue a Sandbox behind others that wait for quota, and pause it. Return for how many seconds."""
-        self.for_quota.hold_back(work.ticket, quota_demand(work.sandbox.spec))
+        self.for_quota.add_behind(work.ticket, quota_demand(work.sandbox.spec))
         return self._pause(work, PlacedReason.QUOTA_EXCEEDED)
 
     def _pause(self, work: Work, reason: PlacedReason) -> float:
@@ -107,33 +107,35 @@ class WaitQueues:
     def retry_for_quota(self, namespace: str) -> None:
         self.for_quota.retry_after_recount(namespace)
 
-    # --- leaving ---
+    # --- getting a node ---
 
-    def take_turn(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> None:
-        """Take a Sandbox out of the queue, because it has got room or a warm Pod."""
+    def assume(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> None:
+        """Take a Sandbox out of the queue, because it has got room or a warm Pod. Nothing has been written yet."""
         if self.for_node.was_overlooked(work.uid):
             self._state.metrics.safety_net_placements.inc()
-        if work.uid in self.for_node:  # One that has not waited has no place to lose, and must not block others.
-            place = self.for_node.lineup.place_of(work.ticket, group_of(requirements, excluded), self._state.now_s())
-            self._turns.open(place)
+        if work.uid in self.for_node:  # One that has not waited has no position to lose, and must not block others.
+            key = group_key(requirements, excluded)
+            self._assumed.add(self.for_node.backlog.entry_for(work.ticket, key, self._state.now_s()))
         self.for_node.remove_placed(work.ticket)
 
-    def undo_turn(self, uid: str) -> None:
-        """Give a Sandbox its place back, and its namespace the turn, if a failed write has left it without a Pod."""
-        if uid not in self._turns or uid in self.for_node:
+    def finish_assumed(self, work: Work) -> None:
+        """Note that the write has succeeded, so that the Sandbox has a Pod."""
+        self._assumed.count_success(work.uid, work.sandbox.namespace)
+
+    def requeue_assumed(self, uid: str) -> None:
+        """Give a Sandbox whose write has failed its position back, and its namespace the turn."""
+        if uid not in self._assumed or uid in self.for_node:
             return
         now_s = self._state.now_s()
-        self._turns.count_failure(uid, now_s)
-        if (place := self._turns.place_at(uid, now_s)) is not None:
-            self.for_node.put_back(place)
+        self._assumed.count_failure(uid, now_s)
+        if (entry := self._assumed.entry_at(uid, now_s)) is not None:
+            self.for_node.put_back(entry)
 
-    def complete_turn(self, work: Work) -> None:
-        """Make a turn final, because the Sandbox has got a Pod with it."""
-        self._turns.count_success(work.uid, work.sandbox.namespace)
+    def forget_assumed(self, uid: str) -> None:
+        """Stop remembering a Sandbox's former position, as when the API server has rejected its Pod."""
+        self._assumed.forget(uid)
 
-    def end_turn(self, uid: str) -> None:
-        """Make a turn final, although the Sandbox has got no Pod with it."""
-        self._turns.close(uid)
+    # --- leaving ---
 
     def stop_waiting(self, work: Work) -> None:
         """Remove a Sandbox from the queues for nodes and quota, because it has a Pod or needs none."""
@@ -142,21 +144,22 @@ class WaitQueues:
 
     def forget(self, uid: str) -> None:
         """Remove a Sandbox that is deleted or cannot be tried now, so that it does not block others."""
-        self.end_turn(uid)
+        self.forget_assumed(uid)
         self.leave_queues(uid)
 
     def leave_queues(self, uid: str) -> None:
-        """Like `forget`, but its turn can still be undone."""
+        """Like `forget`, but an assumed Sandbox can still get its position back."""
         self.for_node.remove(uid)
         self.for_quota.remove(uid)
 
     def reset_error_backoff(self, uid: str) -> None:
-        """Forget a Sandbox's errors after a reconcile, unless it has only gone back to waiting while writes fail.
+        """Forget a Sandbox's errors after a reconcile has succeeded.
 
-        That needs no write. With their backoffs reset, a namespace's Sandboxes would reserve freed room without a gap.
+        A reconcile that only leaves it waiting needs no write, and so does not show that writes work again. While they
+        keep failing in its namespace, its backoff stays, or such Sandboxes would reserve all freed room in vain.
         """
         seen = self._state.stores.sandboxes.get(uid) if uid in self.for_node else None
-        if seen is None or not self._turns.keeps_failing(seen.namespace, self._state.now_s()):
+        if seen is None or not self._assumed.keeps_failing(seen.namespace, self._state.now_s()):
             self.retries.forget_errors(uid)
 
     def forget_if_failing(self, uid: str, error: SandberthError) -> None:
@@ -166,6 +169,6 @@ class WaitQueues:
 
     def _keeps_waiting(self, uid: str, failure: Failure) -> bool:
         errors = self.retries.errors_of(uid)
-        if uid in self._turns and failure is not Failure.REJECTED:
-            return self._turns.place_at(uid, errors.retry_at_s) is not None
+        if uid in self._assumed and failure is not Failure.REJECTED:
+            return self._assumed.entry_at(uid, errors.retry_at_s) is not None
         return errors.in_a_row == 1 or failure is Failure.CONFLICT  # Keep-alive renewals cause conflicts.

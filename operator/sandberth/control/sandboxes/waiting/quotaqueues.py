@@ -30,7 +30,7 @@ class QuotaRetry(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class _Group:
+class _QuotaGroup:
     demand: QuotaDemand
     message: str
     tickets: list[Ticket] = field(default_factory=list)
@@ -52,8 +52,8 @@ class QuotaQueues:
         self._retry = retry
         self._priority_of = priority_of
         self._now_s = now_s
-        self._groups: dict[str, dict[QuotaDemand, _Group]] = {}
-        self._members: dict[str, tuple[Ticket, _Group]] = {}  # By the Sandbox's UID.
+        self._groups: dict[str, dict[QuotaDemand, _QuotaGroup]] = {}
+        self._members: dict[str, tuple[Ticket, _QuotaGroup]] = {}  # By the Sandbox's UID.
 
     def __len__(self) -> int:
         return len(self._members)
@@ -80,7 +80,7 @@ class QuotaQueues:
         blocker, _ = self._look_ahead(ticket, demand)
         return None if blocker is None else blocker.message
 
-    def hold_back(self, ticket: Ticket, demand: QuotaDemand) -> None:
+    def add_behind(self, ticket: Ticket, demand: QuotaDemand) -> None:
         """Queue a Sandbox behind the groups that must try first, and retry those."""
         blocker, outdated = self._look_ahead(ticket, demand)
         if blocker is None:
@@ -92,7 +92,7 @@ class QuotaQueues:
             own_group.is_due = True  # The blocker's rejection says nothing about this demand.
         self._retry_next(ticket.namespace)
 
-    def _look_ahead(self, ticket: Ticket, demand: QuotaDemand) -> tuple[_Group | None, list[_Group]]:
+    def _look_ahead(self, ticket: Ticket, demand: QuotaDemand) -> tuple[_QuotaGroup | None, list[_QuotaGroup]]:
         """Return the group that a Sandbox must wait for, and those ahead whose rejection is too old to trust."""
         groups = self._in_order(ticket.namespace)
         now_s = self._now_s()
@@ -115,15 +115,15 @@ class QuotaQueues:
         blocker = next((group for group in due if group.blocks_later_groups(now_s)), None)
         return blocker, outdated
 
-    def join(self, ticket: Ticket, demand: QuotaDemand, message: str) -> _Group:
-        """Give a Sandbox its place in the group for its demand, without retrying it. Return that group."""
+    def join(self, ticket: Ticket, demand: QuotaDemand, message: str) -> _QuotaGroup:
+        """Put a Sandbox into the group for its demand, without retrying it. Return that group."""
         if ticket.uid in self._members:
             _, current_group = self._members[ticket.uid]
             if current_group.demand == demand:
                 return current_group
             self.remove(ticket.uid)
         groups = self._groups.setdefault(ticket.namespace, {})
-        group = groups.setdefault(demand, _Group(demand, message))
+        group = groups.setdefault(demand, _QuotaGroup(demand, message))
         insort(group.tickets, ticket)
         self._members[ticket.uid] = ticket, group
         return group
@@ -185,10 +185,10 @@ class QuotaQueues:
         """Return a Sandbox's sort key: the highest priority comes first, and then the oldest."""
         return -self._priority_of(demand.priority_class), ticket
 
-    def _group_position(self, group: _Group) -> tuple[int, Ticket]:
+    def _group_position(self, group: _QuotaGroup) -> tuple[int, Ticket]:
         return self._position(group.tickets[0], group.demand)
 
-    def _in_order(self, namespace: str) -> list[_Group]:
+    def _in_order(self, namespace: str) -> list[_QuotaGroup]:
         groups = self._groups.get(namespace, {})
         return sorted(groups.values(), key=self._group_position)
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.reconcile.work import Work
-from sandberth.control.sandboxes.waiting.order import group_of
+from sandberth.control.sandboxes.waiting.order import group_key
 from sandberth.control.sandboxes.waiting.queues import WaitQueues
 from sandberth.control.scheduling.quota import quota_demand
 from sandberth.control.scheduling.requirements import requirements_of
@@ -17,7 +17,7 @@ from sandberth.kube.resources.podrequests import PodSpecError
 
 
 async def restore_queues(state: State, waits: WaitQueues, waiting: Iterable[Work]) -> None:
-    """Give the Sandboxes that waited under an earlier leader their places back, before any of them is tried."""
+    """Give the Sandboxes that waited under an earlier leader their positions back, before any of them is tried."""
     last_placements = _last_placements(state)
 
     def turn_of(work: Work) -> tuple[float, int]:
@@ -41,13 +41,14 @@ async def restore_queues(state: State, waits: WaitQueues, waiting: Iterable[Work
         if placed is not None and placed.reason == PlacedReason.QUOTA_EXCEEDED:
             waits.for_quota.join(work.ticket, quota_demand(work.sandbox.spec), placed.message)
         else:
-            waits.for_node.add(work.ticket, group_of(requirements, frozenset()))
+            waits.for_node.add(work.ticket, group_key(requirements, frozenset()))
     classes.discard("")
     if classes:
         with suppress(SandberthError):  # Each reconcile tries again.
             await waits.priorities.refresh(max(classes))  # Any name will do, because a refresh reads all classes.
-    # Turns change while they are reconciled, so each one of a group might otherwise find another ahead of it.
-    waits.for_node.wake()
+    # Each placement changes the turns. Without a round, every Sandbox of a group might find another one ahead of it
+    # when it is reconciled, so that none would look for a node.
+    waits.for_node.run_round()
 
 
 def _last_placements(state: State) -> dict[str, tuple[float, int]]:

@@ -96,7 +96,7 @@ async def test_pending_sandbox_keeps_its_place_in_the_queue_when_its_shutdown_ti
     harness.reconciler.waits.retry_without_node()
     harness.edit("second", lifetime=until(2099))
     await harness.step(second)
-    harness.reconciler.waits.for_node.wake()
+    harness.reconciler.waits.for_node.run_round()
     harness.reconciler.waits.retry_without_node()
     await harness.step(first)
 

@@ -129,7 +129,7 @@ def test_brief_network_obstacle_sets_a_timer_and_writes_no_status():
     [
         (PlacedReason.INVALID_POD, {"backoff_seconds": 3.0, "backoff_reason": "InvalidPod"}, Until.CURRENT_BACKOFF),
         (PlacedReason.QUOTA_EXCEEDED, {"quota_rejection": "exceeded quota: q"}, Until.QUOTA),
-        (PlacedReason.NO_ELIGIBLE_NODE, {"has_equal_ahead": True}, Until.ITS_TURN),
+        (PlacedReason.NO_ELIGIBLE_NODE, {"has_equal_ahead": True}, Until.HEAD_IS_PLACED),
     ],
 )
 def test_sandbox_that_still_waits_for_the_same_reason_keeps_its_message(reason, inputs, until):

@@ -9,8 +9,8 @@ import pytest
 
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.sandboxes.reconcile.work import Ticket
-from sandberth.control.sandboxes.waiting import queues as waiting
-from sandberth.control.sandboxes.waiting.order import group_of
+from sandberth.control.sandboxes.waiting import queues
+from sandberth.control.sandboxes.waiting.order import group_key
 from sandberth.core.placement.keeping import Need, Waiter
 from sandberth.core.placement.keys import NamespaceKeys
 from sandberth.core.usage.history import Estimate, LearnedUsage
@@ -24,7 +24,7 @@ from tests.unit.fake_api import Harness
 
 @pytest.fixture(autouse=True)
 def without_safety_net(monkeypatch):
-    monkeypatch.setattr(waiting, "SAFETY_NET_PAUSE_SECONDS", inf)
+    monkeypatch.setattr(queues, "SAFETY_NET_PAUSE_SECONDS", inf)
 
 
 @in_virtual_time
@@ -139,10 +139,10 @@ async def test_order_that_the_queue_keeps_between_decisions_is_never_outdated():
     harness = Harness()
     harness.state.api.creates = Limiter(8)
     waits = harness.reconciler.waits
-    lineup = waits.for_node.lineup
+    backlog = waits.for_node.backlog
     node = harness.state.fleet.by_name("node-a")
     tickets = [Ticket(number, 0, str(number), f"team-{number % 5}") for number in range(20)]
-    groups = [group_of(some_requirements(cpu), frozenset()) for cpu in (100, 200, 300)]
+    groups = [group_key(some_requirements(cpu), frozenset()) for cpu in (100, 200, 300)]
     changes = (
         lambda ticket: waits.for_node.add(ticket, rng.choice(groups)),
         waits.for_node.remove_placed,
@@ -155,7 +155,7 @@ async def test_order_that_the_queue_keeps_between_decisions_is_never_outdated():
         rng.choice(changes)(rng.choice(tickets))
 
         firsts = [
-            min(lineup.position(each[0], line.group) for each in line.tickets.values())
-            for line in lineup.lines.values()
+            min(backlog.position(each[0], group.key) for each in group.tickets.values())
+            for group in backlog.groups.values()
         ]
-        assert [head.position for head in lineup.heads()] == sorted(firsts)
+        assert [head.position for head in backlog.heads()] == sorted(firsts)

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from sandberth.control.sandboxes.waiting import nodequeue as unschedulable
+from sandberth.control.sandboxes.waiting import nodequeue
 from sandberth.control.sandboxes.waiting.order import QueueRules
 from sandberth.core.resources import ZERO, Resources
 from sandberth.kube.api.paths import capacity_path, pod_path
@@ -162,7 +162,7 @@ async def test_freed_room_does_not_wait_for_the_rest_of_a_round():
         decisions = []
         cluster.api.pod_watchers.append(lambda _: decisions.append(cluster.leader.metric(DECISIONS) - before))
 
-        queue.wake_soon()
+        queue.schedule_round()
         cluster.add_node("a")
         await asyncio.sleep(1)
 
@@ -171,7 +171,7 @@ async def test_freed_room_does_not_wait_for_the_rest_of_a_round():
 
 @in_virtual_time
 async def test_ending_pods_at_a_ceiling_cause_a_bounded_search(monkeypatch):
-    monkeypatch.setattr(unschedulable, "_MAX_NAMESPACES_SEARCHED_PER_SECOND", 100)  # One search in 0.4 s.
+    monkeypatch.setattr(nodequeue, "_MAX_NAMESPACES_SEARCHED_PER_SECOND", 100)  # One search in 0.4 s.
     async with virtual_cluster() as cluster:
         cluster.background["a"] = Resources(0, 15 * GIB)
         cluster.add_node("a")

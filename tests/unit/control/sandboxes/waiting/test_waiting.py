@@ -8,6 +8,7 @@ import pytest
 from sandberth.control.sandboxes.reconcile.work import Ticket
 from sandberth.control.sandboxes.waiting import pacing
 from sandberth.control.sandboxes.waiting.nodequeue import NodeQueue
+from sandberth.control.sandboxes.waiting.order import Position
 
 
 def ticket(uid, namespace="team"):
@@ -15,8 +16,13 @@ def ticket(uid, namespace="team"):
     return Ticket(0.0, 0, uid, namespace)
 
 
-def rules(precedence=lambda *_: 0, labels_of=lambda _: ()):
-    return SimpleNamespace(precedence=precedence, precedence_inputs=tuple, labels_of=labels_of, uncovered=lambda *_: ())
+def rules(priority_of=lambda _: 0, labels_of=lambda _: ()):
+    def position(ticket, key, turn):
+        return Position(False, -priority_of(key), True, turn, ticket)
+
+    return SimpleNamespace(
+        position=position, position_inputs=tuple, labels_of=labels_of, namespaces_with_head=lambda *_: ()
+    )
 
 
 @pytest.fixture
@@ -35,7 +41,7 @@ def test_operator_retries_only_the_first_of_several_waiting_sandboxes_with_equal
     for uid, group in (("a", "small"), ("b", "small"), ("c", "large")):
         waiting.add(ticket(uid), group)
 
-    waiting.wake()
+    waiting.run_round()
 
     assert retried == ["a", "c"]
 
@@ -71,7 +77,7 @@ def test_waiting_sandbox_keeps_its_position_if_it_is_added_to_its_queue_again(
     waiting.add(ticket("b"), "small")
 
     waiting.add(ticket("a"), "small")
-    waiting.wake()
+    waiting.run_round()
 
     assert retried == ["a"]
 
@@ -83,7 +89,7 @@ def test_waiting_sandbox_whose_requirements_change_queues_behind_older_ones_in_i
     waiting.add(ticket("b"), "small")
 
     waiting.add(ticket("b"), "large")
-    waiting.wake()
+    waiting.run_round()
 
     assert retried == ["a"]
     assert len(waiting) == 2
@@ -94,7 +100,7 @@ def test_second_sandbox_in_a_waiting_queue_is_retried_when_the_first_is_removed(
 ) -> None:
     waiting.add(ticket("a"), "small")
     waiting.add(ticket("b"), "small")
-    waiting.wake()
+    waiting.run_round()
 
     waiting.remove("a")  # Sandbox "a" is deleted after it was queued for a placement retry, but before the retry runs.
 
@@ -120,9 +126,9 @@ def test_removing_all_waiting_sandboxes_leaves_no_empty_queues_behind(waiting: N
         waiting.remove(str(number))
 
     assert len(waiting) == 0
-    assert not waiting.lineup.lines
-    assert not waiting.lineup._turns
-    assert not waiting.lineup._sorted
+    assert not waiting.backlog.groups
+    assert not waiting.backlog._turns
+    assert not waiting.backlog._sorted
 
 
 async def test_next_retry_of_waiting_sandboxes_is_delayed_after_a_batch_of_thousands_of_retries() -> None:
@@ -131,10 +137,10 @@ async def test_next_retry_of_waiting_sandboxes_is_delayed_after_a_batch_of_thous
     for number in range(6_000):
         waiting.add(ticket(str(number)), number)
 
-    waiting.wake_soon()
+    waiting.schedule_round()
     for _ in range(6_000):
         await retried.get()
-    waiting.wake_soon()
+    waiting.schedule_round()
     # Placement retries are limited to an average of 100 per second, so after a batch of 6,000 the next batch waits a
     # minute.
     await asyncio.sleep(0.2)
@@ -148,21 +154,21 @@ async def test_waiting_sandbox_is_retried_only_once_after_many_simultaneous_capa
     waiting.add(ticket("a"), "small")
 
     for _ in range(100):
-        waiting.wake_soon()
+        waiting.schedule_round()
     at_once = retried.qsize()
     first = await retried.get()
-    waiting.wake_soon()
+    waiting.schedule_round()
     second = await retried.get()
 
     assert (at_once, first, second, retried.qsize()) == (0, "a", "a", 0)
 
 
 def test_waiting_sandboxes_are_retried_in_order_of_priority_and_then_of_age(retried):
-    waiting = NodeQueue(retried.append, rules(precedence=lambda _, group: -len(group)))
+    waiting = NodeQueue(retried.append, rules(priority_of=len))
     for uid, group in (("first", "a"), ("second", "b"), ("urgent", "cc")):
         waiting.add(ticket(uid), group)
 
-    waiting.wake()
+    waiting.run_round()
 
     assert retried == ["urgent", "first", "second"]
 
@@ -189,7 +195,7 @@ async def test_node_is_offered_only_to_the_groups_that_could_select_it():
     for number, group in enumerate([(), (("pool", "a"),), (("pool", "b"),), (("pool", "c"),)]):
         queue.add(Ticket(number, 0, str(number), "team"), group)
 
-    last = queue.lineup.position(ticket("new", "other"), ())
-    assert [head.ticket.uid for head in queue.lineup.heads_for([("pool", "a")], last)] == ["0", "1"]
+    last = queue.backlog.position(ticket("new", "other"), ())
+    assert [head.ticket.uid for head in queue.backlog.heads_for([("pool", "a")], last)] == ["0", "1"]
     queue.remove("1")
-    assert [head.ticket.uid for head in queue.lineup.heads_for([("pool", "a")], last)] == ["0"]
+    assert [head.ticket.uid for head in queue.backlog.heads_for([("pool", "a")], last)] == ["0"]

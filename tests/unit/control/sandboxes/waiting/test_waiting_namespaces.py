@@ -75,7 +75,7 @@ async def test_equal_sandboxes_of_many_namespaces_hold_a_node_only_once():
 
 @pytest.mark.slow
 @in_virtual_time
-async def test_large_sandboxes_of_two_namespaces_do_not_reset_each_others_patience():
+async def test_large_sandboxes_of_two_namespaces_do_not_reset_each_others_timeout():
     async with virtual_cluster() as cluster:
         cluster.add_node("a")
         await submit(cluster, "x-a", "x-b", "y-a", "y-b", spec=a_spec(memory="4Gi"))
