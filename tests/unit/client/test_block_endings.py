@@ -69,6 +69,15 @@ def test_outage_during_the_delete_is_raised_if_the_sandbox_stays_or_has_a_chosen
         run_map(server, "a", **options)
 
 
+@pytest.mark.slow
+@BOTH_CLIENTS
+def test_rejected_login_during_the_delete_is_raised(server, run_map):
+    server.failures["DELETE"] = (401, "Unauthorized")
+
+    with pytest.raises(ApiError, match="401"):
+        run_map(server, "a")
+
+
 def gather_with_an_error_during_a_create(server, **fields):
     async def rollout(client):
         async with client.sandbox(until=None, **FIELDS, **fields):
@@ -130,9 +139,10 @@ from sandberth import AsyncClient
 from sandberth.kube.api.kubeconfig import ClusterAccess
 
 async def main():
-    async with AsyncClient(access=ClusterAccess(sys.argv[1])) as client:
-        async with client.sandbox(image="busybox", cpu="100m", memory="32Mi"):
-            pass
+    client = AsyncClient(access=ClusterAccess(sys.argv[1]))
+    await client.close()  # A close before the block must not count.
+    async with client.sandbox(image="busybox", cpu="100m", memory="32Mi"):
+        pass
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
 asyncio.run(main())

@@ -35,7 +35,7 @@ def wait_for_sandboxes(
 
     The exit code is 1 on timeout, or if one can no longer reach it.
 
-    finished: the program has ended. A Failed Sandbox gives exit code 1. One that was stopped at its shutdown time is
+    finished: the program has ended. A Failed Sandbox gives exit code 1. One that ran until its shutdown time is
     Succeeded, so it gives 0 and a warning. To tell them apart, see "Did the program succeed?" in docs/lifetime.md.
 
     To select Sandboxes by label, use `kubectl wait -l`.
