@@ -7,13 +7,12 @@ nearly nothing, and no number of guesses adds up to more than the maximum.
 
 from bisect import bisect_left
 from collections.abc import Iterable
-from math import hypot
 from operator import attrgetter
 from typing import NamedTuple
 
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.guesses import guesses_about
-from sandberth.core.placement.load import terms_of
+from sandberth.core.placement.load import Terms, terms_of
 from sandberth.core.placement.request import Request
 
 # With K=3, a single suspect node gets two thirds of this, which spares it in a burst of ten Sandboxes for each node.
@@ -28,21 +27,14 @@ class ScoredNode(NamedTuple):
     accounted_cpu: int
     in_progress: int
     report_age_seconds: float | None
-    cpu_term: float
-    memory_term: float
-    busy: float
+    terms: Terms
     severity: int  # The total of the guesses against the node.
     guesses: tuple[str, ...]
     penalty: float = 0.0  # The score includes it.
 
     @property
     def load(self) -> float:
-        return hypot(self.cpu_term, self.memory_term, self.busy)
-
-    @property
-    def usage_term(self) -> float:
-        """Return what `busy` adds to the load."""
-        return self.load - hypot(self.cpu_term, self.memory_term)
+        return self.terms.load
 
 
 def _without_penalty(node: Node, request: Request) -> ScoredNode:
@@ -53,7 +45,7 @@ def _without_penalty(node: Node, request: Request) -> ScoredNode:
     age_seconds = account.report_age_seconds(request.now_s)
     severity, guesses = guesses_about(node, request)
     return ScoredNode(
-        node, terms.load, accounted, account.optimistic.creates_in_progress, age_seconds, *terms, severity, guesses
+        node, terms.load, accounted, account.optimistic.creates_in_progress, age_seconds, terms, severity, guesses
     )
 
 

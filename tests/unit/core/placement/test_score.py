@@ -3,6 +3,7 @@
 from collections import Counter
 from dataclasses import replace
 from math import hypot
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -11,6 +12,7 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Constraints, PodToleration, Rejection
 from sandberth.core.nodes.facts import Taint
 from sandberth.core.placement.candidates import MAX_NODES_SEARCHED
+from sandberth.core.placement.load import Terms
 from sandberth.core.resources import Requests
 from tests.support.builders import GIB, NOW_S, a_fleet, a_node, an_allocatable, some_requirements
 from tests.support.placing import choose, choose_among
@@ -36,6 +38,14 @@ def test_memory_term_is_the_larger_of_reserved_and_used_memory_without_warm_pods
 @pytest.mark.parametrize("parameters", [ON, replace(SCORED, mode=AccountingMode.METRICS)])
 def test_score_is_the_articles_without_the_flag_or_without_accounting(parameters):
     assert best(fleet_of("a"), parameters).score == 100 / 32_000
+
+
+@pytest.mark.parametrize("term", Terms._fields)
+def test_formula_in_the_manual_names_each_term(term):
+    page = Path(__file__).parents[4] / "docs/placement.md"
+    formula = next(line for line in page.read_text().splitlines() if line.startswith("    score "))
+
+    assert f"{term.replace('_', ' ')}²" in formula.lower(), f"add {term} to the score's formula in docs/placement.md"
 
 
 def test_nodes_with_equal_cpus_fill_in_proportion_to_their_memory():
