@@ -34,6 +34,10 @@ def a_body(**fields):
     return sandbox_body("team", "box", {"image": "busybox", "cpu": 1, "memory": "1Gi", **fields}, now=datetime.now(UTC))
 
 
+def test_every_new_field_has_arguments_for_these_tests():
+    assert ARGUMENTS.keys() == set(NEW_FIELDS), "add the client's arguments for the field to ARGUMENTS in this file"
+
+
 @each_field
 def test_client_annotates_a_new_field_and_the_operator_keeps_that_off_the_pod(field):
     body = a_body(**ARGUMENTS[field])
