@@ -30,7 +30,7 @@ def totals_dilute_a_short_history(world):
     return world.reports_only_totals and bool(world.restarts) and any(job.name == "wave-0" for job in world.jobs)
 
 
-def node_is_held_in_vain(world):
+def node_is_kept_in_vain(world):
     names = {job.name for job in world.jobs}
     return {"stream-0", "blocked-for-ever"} <= names
 
@@ -69,7 +69,7 @@ def heavy_burst_after_light_sessions():
 
 
 def stream_beside_a_blocked_job():
-    """The second job sits out a hold. Another follows only if the first has ended by the time the third arrives."""
+    """The second job waits while the node is kept. Another follows only if the first has ended by the time the third arrives."""
     kind = Kind(limit=1, uses=0.1)
     jobs = [
         Job("session", one_size(1, 0.1), at=0),

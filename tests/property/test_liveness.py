@@ -26,7 +26,7 @@ SEED_COUNT = int(os.environ.get("SANDBERTH_SEEDS", "30"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + SEED_COUNT)
 SETTLING_SECONDS = 100
 CHECK_SECONDS = 15
-MAX_HOLD_SECONDS = 3600
+MAX_KEPT_SECONDS = 3600
 
 
 @pytest.fixture(autouse=True)
@@ -63,8 +63,8 @@ def fits(state, requirements, node):
     return state.request(requirements).rejection(without_warm_pods) is None
 
 
-def is_rightly_held(cluster, node, overtaker):
-    """Return whether a node is held for a Sandbox of at least this priority that can use it once others have ended."""
+def is_rightly_kept(cluster, node, overtaker):
+    """Return whether a node is kept for a Sandbox of at least this priority that can use it once others have ended."""
     state = cluster.leader.state
     for uid, node_uid in cluster.leader.sandboxes.waits.kept.nodes().items():
         seen = state.stores.sandboxes.get(uid)
@@ -80,7 +80,7 @@ def is_rightly_held(cluster, node, overtaker):
 async def assert_all_that_fit_start(cluster):
     state = cluster.leader.state
     suspects = set()
-    for _ in range(MAX_HOLD_SECONDS // CHECK_SECONDS):
+    for _ in range(MAX_KEPT_SECONDS // CHECK_SECONDS):
         fitting = {
             (uid, node): requirements
             for uid, requirements in waiting_requirements(cluster).items()
@@ -89,12 +89,12 @@ async def assert_all_that_fit_start(cluster):
         }
         if not fitting:
             return
-        # A hold or an estimate may have changed just now, so a Sandbox has until the next check.
-        unexcused = {uid for (uid, node), each in fitting.items() if not is_rightly_held(cluster, node, each)}
+        # Keeping a node or an estimate may have changed just now, so a Sandbox has until the next check.
+        unexcused = {uid for (uid, node), each in fitting.items() if not is_rightly_kept(cluster, node, each)}
         assert not [state.stores.sandboxes.get(uid).name for uid in unexcused & suspects], "they fit, but still wait"
         suspects = unexcused
         await asyncio.sleep(CHECK_SECONDS)
-    raise AssertionError("a node is still held, although nothing has ended there for an hour")
+    raise AssertionError("a node is still kept, although nothing has ended there for an hour")
 
 
 def assert_recovery_is_respected(cluster):

@@ -1,12 +1,13 @@
 """Keeps the Sandboxes that wait for a node or for quota in order, and retries them.
 
-A waiting Sandbox is not polled. It is retried when something has changed that may help it, and a retry is an ordinary
-reconcile. In a full cluster each of those checks every node, so the aim is to retry as few Sandboxes as possible.
+Apart from a few timers, a waiting Sandbox is retried only when something has changed that may help it. A retry is an
+ordinary reconcile. In a full cluster it checks every node, so the aim is to retry as few Sandboxes as possible.
 
 From one Pod's end to the next start:
 
 1. `../triggers.py` sees that the Pod has ended, and asks `nodequeue.py` to offer its node.
-2. `nodequeue.py` opens that offer, and plans a round in case the offer overlooks somebody.
+2. `nodequeue.py` opens that offer, and plans a round in case the offer overlooks somebody. If only one group waits,
+   there is no offer: the round retries its first Sandbox, and each one that is placed has the next retried.
 3. A moment later, `offers.py` goes through the heads in the order of `order.py`, and finds the first that fits the
    node. `nodequeue.py` puts that Sandbox into the controller's work queue.
 4. Its reconcile reaches `../placing/placer.py`, which decides afresh: the Sandbox may get this node, another or none.

@@ -21,7 +21,8 @@ class Position(NamedTuple):
     # A namespace whose webhook fails or hangs cannot use a node, so nobody waits behind it.
     cannot_create_pods: bool
     negated_priority: float
-    # A Sandbox for which a node is kept must not lose that room to a namespace whose turn has come since.
+    # A node is kept for a Sandbox that does not fit there yet. It must not lose that room to a namespace whose turn
+    # has come since.
     lacks_kept_node: bool
     turn: float
     ticket: Ticket  # The oldest goes first.

@@ -78,7 +78,7 @@ async def test_image_edit_retries_a_rejected_pod_create_at_once_but_a_shutdown_t
 
 
 @pytest.mark.parametrize("cpu", ["1", "2"], ids=["same size", "other size"])
-async def test_pending_sandbox_keeps_its_place_in_the_queue_when_its_shutdown_time_is_extended(cpu):
+async def test_pending_sandbox_keeps_its_position_in_the_queue_when_its_shutdown_time_is_extended(cpu):
     node = a_node()
     harness = Harness(a_fleet(node))
     whole = {"cpu": "1", "memory": str(node.allocatable.memory_bytes)}

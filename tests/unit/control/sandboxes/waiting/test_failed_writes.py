@@ -1,4 +1,4 @@
-"""Tests that a write which fails just as a Sandbox gets room costs neither its place nor its namespace's turn."""
+"""Tests that a write which fails just as a Sandbox gets room costs neither its position nor its namespace's turn."""
 
 import asyncio
 
@@ -174,7 +174,7 @@ async def test_many_urgent_waiters_whose_writes_all_fail_soon_let_another_namesp
 
 
 @in_virtual_time
-async def test_outage_that_has_ended_does_not_cost_a_later_waiter_its_place():
+async def test_outage_that_has_ended_does_not_cost_a_later_waiter_its_position():
     urgent = a_spec(memory="16Gi", priority="high")
     async with virtual_cluster() as cluster:
         cluster.add_node("a")

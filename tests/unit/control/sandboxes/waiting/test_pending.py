@@ -32,7 +32,7 @@ async def test_placing_a_sandbox_that_waited_for_quota_retries_the_next_waiting_
     assert harness.api.verbs().count("create") == 1, "Kubernetes still recounts the quota"
     harness.now_s += 0.25
     await harness.step(second)
-    assert harness.api.verbs().count("create") == 1, "it is not its turn"
+    assert harness.api.verbs().count("create") == 1, "another is ahead of it"
     await harness.step(first)
     await harness.step(second)
 

@@ -57,7 +57,7 @@ async def test_sandbox_at_a_ceiling_does_not_block_the_lighter_ones_of_other_nam
 
 
 @in_virtual_time
-async def test_equal_sandboxes_of_many_namespaces_hold_a_node_only_once():
+async def test_equal_sandboxes_of_many_namespaces_keep_a_node_only_once():
     async with virtual_cluster() as cluster:
         cluster.add_node("a", memory="39Gi")
         cluster.shares = {f"heavy{number}": (0.1, 0.9 - number / 100) for number in range(4)}
@@ -135,7 +135,7 @@ async def test_safety_net_places_in_order_and_counts_only_what_a_missed_wake_up_
 
 
 @in_virtual_time
-async def test_node_is_held_for_only_half_a_minute_for_a_sandbox_that_seems_to_fit_but_does_not_take_it(monkeypatch):
+async def test_node_is_kept_for_only_half_a_minute_for_a_sandbox_that_seems_to_fit_but_does_not_take_it(monkeypatch):
     choose = decision.choose
 
     def misjudge(request):

@@ -166,7 +166,7 @@ async def test_quota_goes_by_priority_and_then_to_the_oldest_that_fits(restarts)
     async def end_one_by_one(leader):
         queue = leader.reconciler.queue
         for count in range(2, 6):
-            # A request that is already under way gets the quota, whatever its place.
+            # A request that is already under way gets the quota, whatever its position.
             await until(lambda: len(queue) == 0 and not queue._running)
             leader.end(api.created[-1])
             if count == 2:
