@@ -69,7 +69,7 @@ def heavy_burst_after_light_sessions():
 
 
 def stream_beside_a_blocked_job():
-    """The second job waits while the node is kept. Another follows only if the first has ended by the time the third arrives."""
+    """The node is kept while the second job waits, and again only if the first has ended before the third comes."""
     kind = Kind(limit=1, uses=0.1)
     jobs = [
         Job("session", one_size(1, 0.1), at=0),
