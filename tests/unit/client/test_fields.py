@@ -55,7 +55,7 @@ def test_every_sandbox_spec_field_can_be_set_by_a_keyword_argument() -> None:
 
     spec = Sandbox.from_object(body).spec
     unset = {name for name in SandboxSpec.model_fields if name not in spec.model_fields_set}
-    assert unset == {"pod_template"}
+    assert unset == {"pod_template"}, "add a new field's argument to EVERYTHING, and its annotation below"
     for part in (spec.resources, spec.placement, spec.lifetime):
         assert part.model_fields_set == type(part).model_fields.keys()
     assert spec.lifetime.shutdown_time == NOW + timedelta(minutes=1)

@@ -21,8 +21,8 @@ The words:
     position    where it stands in the order
     turn        a namespace's rank among those that wait; it goes to the back whenever one of its Sandboxes gets a node
     group       waiting Sandboxes with equal requirements, of any namespace
-    head        one that is retried on behalf of others: the first of its group, or a later one whose namespace could
-                get a node that rejects all those before it
+    head        one that is retried on behalf of others: the first of its group. Ceilings and failing nodes can treat
+                namespaces differently, so the first of another namespace is a head too if it may fare better.
     offer       a retry of the first head that fits one node
     round       a retry of the first Sandbox of every group
     kept        room that later Sandboxes must leave to one that is ahead of them

@@ -8,11 +8,11 @@ within the "limit" of 100 retries a second.
     a node gains room               an offer, if there are    50 ms, or later if the   one retry for each event, and
                                     several groups            search is long           10,000 namespaces a second
 
-    a node reports, or takes a      the same                  the same                 the same
+    a node reports, or takes a      as in the first row
     waiting Sandbox, while some
     are blocked
 
-    either of those, or a head      a round                   0.1 s for each further   the limit
+    an event above, or a head       a round                   0.1 s for each further   the limit
     leaves while some are blocked                             group, up to 5 s
 
     room may be anywhere, as after  a round                   50 ms                    the limit
@@ -45,7 +45,8 @@ from sandberth.control.sandboxes.waiting.offers import Offers
 from sandberth.control.sandboxes.waiting.order import GroupKey, QueueRules
 from sandberth.control.sandboxes.waiting.pacing import BATCH_SECONDS, MAX_RETRIES_PER_SECOND, Alarm, RoundPacer
 
-# Searching this many namespaces for heads counts as one retry towards the limit. At a ceiling, each report causes that.
+# Searching this many namespaces for heads counts as one retry towards the limit. While Sandboxes wait at a ceiling,
+# each node report starts such a search.
 _NAMESPACES_PER_RETRY = 10
 _MAX_NAMESPACES_SEARCHED_PER_SECOND = 10_000
 
@@ -170,7 +171,8 @@ class NodeQueue:
             self._drop(ticket.uid, group)
             self._pass_on(group)
         if was_overlooked:
-            self._retrying_for_safety_net |= self._retrying  # The next one owes its retry to the safety net too.
+            # If the next one is placed as well, it too has been overlooked.
+            self._retrying_for_safety_net |= self._retrying
 
     def put_back(self, entry: Entry) -> None:
         """Undo `remove_placed`."""
