@@ -2,7 +2,8 @@
 
 import inspect
 import re
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from enum import Enum, StrEnum
 from typing import Any
 
@@ -12,12 +13,36 @@ from hack.generate.tables import table
 from sandberth.cli.root import app
 
 EXAMPLE = re.compile(r"^Example: (.*)$", re.MULTILINE)
+HEADER = ("option", "default", "meaning")
+MIN_COMMANDS_SHARING = 5
+Row = tuple[str, str, str]
 
 
 def commands() -> str:
     """Return a Markdown section for each command, with each group before its subcommands."""
-    everything = _all("sandberth", typer.main.get_command(app))
-    return "\n\n".join(part for path, command in everything for part in _section(path, command))
+    everything = list(_all("sandberth", typer.main.get_command(app)))
+    shared = _shared_rows(command for _, command in everything)
+    parts = ["## Shared options", "A command's usage line names those that it takes.", table(HEADER, shared)]
+    parts += [part for path, command in everything for part in _section(path, command, shared)]
+    return "\n\n".join(parts)
+
+
+def _shared_rows(everything: Iterable[Any]) -> list[Row]:
+    """Return the options that many commands have alike. Of two with the same first name, the commoner is shared."""
+    counts = Counter(row for command in everything for row in _rows(command))
+    by_name: dict[str, Row] = {}
+    for row, count in counts.most_common():
+        if count >= MIN_COMMANDS_SHARING and row[0].startswith("`--"):
+            by_name.setdefault(_first_name(row), row)
+    return sorted(by_name.values())
+
+
+def _first_name(row: Row) -> str:
+    return row[0].split("`")[1]
+
+
+def _rows(command: Any) -> list[Row]:
+    return [_row(each) for each in command.params if not getattr(each, "hidden", False)]
 
 
 def _all(path: str, command: Any) -> Iterator[tuple[str, Any]]:
@@ -27,11 +52,13 @@ def _all(path: str, command: Any) -> Iterator[tuple[str, Any]]:
             yield from _all(f"{path} {name}", member)
 
 
-def _section(path: str, command: Any) -> Iterator[str]:
+def _section(path: str, command: Any, shared: list[Row]) -> Iterator[str]:
     members = sorted(name for name, each in getattr(command, "commands", {}).items() if not each.hidden)
     arguments = [each for each in command.params if each.param_type_name == "argument"]
     yield f"## {path}"
-    words = [path, "[OPTIONS]", *(["COMMAND"] if members else []), *(_usage(each) for each in arguments)]
+    rows = _rows(command)
+    shared_names = [f"[{_first_name(row)}]" for row in shared if row in rows]
+    words = [path, *shared_names, "[OPTIONS]", *(["COMMAND"] if members else []), *(_usage(each) for each in arguments)]
     yield f"    {' '.join(words)}"
     help_text = inspect.cleandoc(command.help or "")
     if text := EXAMPLE.sub("", help_text).strip():
@@ -41,8 +68,8 @@ def _section(path: str, command: Any) -> Iterator[str]:
         yield "\n".join(f"    {each}" for each in examples)
     if members:
         yield "Commands: " + ", ".join(f"[{each}](#{f'{path} {each}'.replace(' ', '-')})" for each in members) + "."
-    if rows := [_row(each) for each in command.params if not getattr(each, "hidden", False)]:
-        yield table(("option", "default", "meaning"), rows)
+    if own_rows := [row for row in rows if row not in shared]:
+        yield table(HEADER, own_rows)
 
 
 def _usage(argument: Any) -> str:
@@ -51,7 +78,7 @@ def _usage(argument: Any) -> str:
     return word if argument.required else f"[{word}]"
 
 
-def _row(parameter: Any) -> tuple[str, str, str]:
+def _row(parameter: Any) -> Row:
     if parameter.param_type_name == "argument":
         name = f"`{_usage(parameter)}`"
     else:

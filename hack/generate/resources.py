@@ -32,24 +32,31 @@ def resource(crd: Path) -> str:
         described = schema["properties"][name]
         parts += [f"### {kind}: {name}", described["description"]]
         parts += [table(("field", "type", "meaning"), _rows(described, "")), *_rules(described)]
-    columns = ((each["name"], each.get("description", ""), _form(each)) for each in version["additionalPrinterColumns"])
-    parts += [f"### {kind}: columns", table(("column of kubectl get", "meaning", "shown"), columns)]
+    columns = ((_title(each), each.get("description", "")) for each in version["additionalPrinterColumns"])
+    parts += [f"### {kind}: columns", table(("column of kubectl get", "meaning"), columns)]
     return "\n\n".join(parts)
 
 
-def _form(column: Schema) -> str:
-    return "with -o wide" if column.get("priority") else "always"
+def _title(column: Schema) -> str:
+    name: str = column["name"]
+    return f"{name} (with -o wide)" if column.get("priority") else name
 
 
 def _rows(schema: Schema, prefix: str) -> Iterator[tuple[str, str, str]]:
     for name, field in schema.get("properties", {}).items():
         path = f"{prefix}{name}"
         required = name in schema.get("required", ())
-        yield f"`{path}`", _type(field), _meaning(field, required=required)
-        # Skip the fields of a pool's template, because the reference documents them in the table for Sandboxes.
-        if path != "template.spec":
-            yield from _rows(field, f"{path}.")
+        type_name = "amounts" if _is_amounts(field) else _type(field)
+        yield f"`{path}`", type_name, _meaning(field, required=required)
+        # Leave out what the page describes once, at its top or in the table for Sandboxes.
+        if path in {"template.spec", "conditions"} or _is_amounts(field):
+            continue
+        yield from _rows(field, f"{path}.")
         yield from _rows(field.get("items", {}), f"{path}[].")
+
+
+def _is_amounts(field: Schema) -> bool:
+    return field.get("properties", {}).keys() == {"cpu", "memory"}
 
 
 def _type(field: Schema) -> str:
