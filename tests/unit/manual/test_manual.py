@@ -7,6 +7,7 @@ ROOT = Path(__file__).parents[3]
 MANUAL = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
 PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md", ROOT / "charts/sandberth/README.md"]
 PAGE_PATH = re.compile(r"\bdocs/[\w/-]+\.md\b")
+CELL_BORDER = re.compile(r"(?<!\\)\|")
 SOURCE_PATH = re.compile(r"(?:[\w-]+/)+\w+\.py\b")
 
 
@@ -29,6 +30,27 @@ def test_every_source_file_named_in_the_manual_exists() -> None:
 
     assert named
     assert sorted(path for path in named if not any((base / path).is_file() for base in bases)) == []
+
+
+def uneven_rows(text):
+    """Return the rows of a page's tables that have another number of cells than their header."""
+    prose = re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL)
+    uneven = []
+    for table in re.findall(r"(?:^ *\|.*\n?)+", prose, re.MULTILINE):
+        header, *rows = table.splitlines()
+        borders = len(CELL_BORDER.findall(header))
+        uneven += [row for row in rows if len(CELL_BORDER.findall(row)) != borders]
+    return uneven
+
+
+def test_all_rows_of_a_table_have_the_same_number_of_cells() -> None:
+    assert [(page.name, row) for page in PAGES for row in uneven_rows(page.read_text())] == []
+
+
+def test_check_of_tables_finds_a_pasted_and_a_short_row_but_accepts_an_escaped_bar() -> None:
+    table = "| a | b |\n|---|---|\n| a | b | c |\n| a |\n| a \\| b | c |\n"
+
+    assert uneven_rows(table) == ["| a | b | c |", "| a |"]
 
 
 def test_results_in_the_readme_are_those_of_the_performance_page() -> None:
