@@ -56,7 +56,7 @@ def _rows(schema: Schema, prefix: str) -> Iterator[tuple[str, str, str]]:
 
 
 def _is_amounts(field: Schema) -> bool:
-    return field.get("properties", {}).keys() == {"cpu", "memory"}
+    return set(field.get("properties", {})) == {"cpu", "memory"}
 
 
 def _type(field: Schema) -> str:
