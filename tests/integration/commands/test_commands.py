@@ -131,7 +131,7 @@ def test_cli_names_a_missing_permission_and_prints_a_kubectl_command_that_grants
     nobody: Command, sandberth: Command, kubectl: Kubectl, sandboxes: Sandboxes, namespace: str
 ) -> None:
     refused = nobody("list", "-n", namespace)
-    grant = re.search(r"`kubectl (.+)`", refused.stderr)
+    grant = re.search(r"`kubectl (create [^`]+)`", refused.stderr)
     assert grant is not None, refused.stderr
 
     kubectl(*shlex.split(grant[1]))

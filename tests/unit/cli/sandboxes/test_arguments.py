@@ -211,4 +211,4 @@ def test_run_command_applies_an_isolation_option_or_warns_that_the_program_gets_
 
 
 def test_reference_puts_options_before_the_command():
-    assert "sandberth run [OPTIONS] IMAGE [COMMAND...]\n" in commands()
+    assert "sandberth run [--context] [--kubeconfig] [--namespace] [OPTIONS] IMAGE [COMMAND...]\n" in commands()
