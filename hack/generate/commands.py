@@ -58,7 +58,9 @@ def _section(path: str, command: Any, shared: list[Row]) -> Iterator[str]:
     yield f"## {path}"
     rows = _rows(command)
     shared_names = [f"[{_first_name(row)}]" for row in shared if row in rows]
-    words = [path, *shared_names, "[OPTIONS]", *(["COMMAND"] if members else []), *(_usage(each) for each in arguments)]
+    subcommand = ["COMMAND"] if members else []
+    operands = [_usage(each) for each in arguments]
+    words = [path, *shared_names, "[OPTIONS]", *subcommand, *operands]
     yield f"    {' '.join(words)}"
     help_text = inspect.cleandoc(command.help or "")
     if text := EXAMPLE.sub("", help_text).strip():
