@@ -221,6 +221,19 @@ async def test_resumed_command_is_still_killed_and_its_output_removed(node, sand
     await until_removed(store)
 
 
+async def test_follower_is_killed_when_its_own_connection_breaks(node, sandbox, tmp_path):
+    running = await run_until_the_gate(sandbox.exec(sh(f"{GATE}; echo finished"), timeout=None), tmp_path)
+
+    cut_at(node, b"sb_follow ", is_delivered=True)
+    node.relay.disconnect()
+    await until(lambda: len(node.processes) > 2)
+    lost_follower = node.processes[1]
+
+    await until(lambda: lost_follower.returncode == -signal.SIGKILL)
+    (tmp_path / "go").touch()
+    assert (await running).stdout == "finished\n"
+
+
 async def test_background_process_of_a_resumed_command_keeps_running_and_printing(node, sandbox, tmp_path):
     server = "until [ -e later ]; do sleep 0.05; done; head -c 20000000 /dev/zero && touch printed"
     running = await run_until_the_gate(sandbox.exec(sh(f"({server}) & {GATE}; echo started"), timeout=None), tmp_path)
