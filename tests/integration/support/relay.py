@@ -67,7 +67,9 @@ class Relay:
 
     async def _disconnect(self) -> None:
         while self._writers:
-            self._writers.pop().transport.abort()
+            # asyncio's `abort` raises AttributeError if `close` had data left to send, and has finished since.
+            with suppress(AttributeError):
+                self._writers.pop().transport.abort()
 
     async def _end(self) -> None:
         self._server.close()
