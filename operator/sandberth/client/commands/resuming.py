@@ -20,6 +20,7 @@ RECONNECT_SECONDS = 120.0  # Counted from the first lost connection since the la
 # A command may print nothing for hours, so a connection that lasts this long counts as progress, as output does.
 _MIN_STABLE_SECONDS = 5.0
 _MAX_FAILED_FOLLOWERS = 2  # One failure proves nothing, because Kubernetes can drop a follower's last output.
+_KILLED = 137
 
 
 class Withdrawn(ExecInterrupted):
@@ -56,6 +57,8 @@ class Resumer:
             exit_code = channels.exit_code_of(content)
         except ExecError:
             return  # Kubernetes has ended the stream, which is not the follower's failure.
+        if exit_code == _KILLED:
+            return  # A follower kills itself when its input ends, which says nothing about the stored output.
         if exit_code == WITHDRAWN:
             self.is_withdrawn = True
         elif exit_code != 0:  # A follower never exits with 0, but a restarting kubelet reports that.

@@ -69,6 +69,18 @@ def cut_at(node, marker, *, is_delivered):
     node.before_input = before_input
 
 
+def end_input_of_followers(node, count):
+    """End the input of so many followers once they have their script, and leave their connections open."""
+
+    def before_input(data):
+        followers = node.processes[1:]
+        if b"sb_follow " in data and len(followers) <= count:
+            asyncio.get_running_loop().call_soon(followers[-1].stdin.close)
+        return True
+
+    node.before_input = before_input
+
+
 def files_in(folder):
     return {file.name: file.read_text() for file in folder.iterdir()}
 
@@ -232,6 +244,29 @@ async def test_follower_is_killed_when_its_own_connection_breaks(node, sandbox, 
     await until(lambda: lost_follower.returncode == -signal.SIGKILL)
     (tmp_path / "go").touch()
     assert (await running).stdout == "finished\n"
+
+
+async def test_long_command_survives_followers_that_lose_only_their_input(node, sandbox, tmp_path):
+    running = await run_until_the_gate(sandbox.exec(sh(f"{GATE}; echo finished"), timeout=None), tmp_path)
+
+    end_input_of_followers(node, 3)
+    node.relay.disconnect()
+    await until(lambda: running.done() or len(node.processes) > 4)
+    (tmp_path / "go").touch()
+
+    assert (await running).stdout == "finished\n"
+
+
+@in_dash_only
+async def test_client_gives_up_if_every_follower_loses_its_input(node, sandbox, tmp_path, monkeypatch):
+    monkeypatch.setattr(resuming, "RECONNECT_SECONDS", 2.0)
+    running = await run_until_the_gate(sandbox.exec(sh(GATE), timeout=20, resumable=True), tmp_path)
+
+    end_input_of_followers(node, 1000)
+    node.relay.disconnect()
+
+    with pytest.raises(ExecInterrupted, match=r"could not get back.*it was killed"):
+        await running
 
 
 async def test_background_process_of_a_resumed_command_keeps_running_and_printing(node, sandbox, tmp_path):
