@@ -54,9 +54,10 @@ test-integration: test-programs ## all tests against a real API server (FILES_AT
 test-releases: programs ## the live upgrades and rollbacks that CI leaves out: those of all but the oldest and newest format
 	$(PARALLEL_PYTEST) --dist load -n 2 -m soak tests/integration/installation/test_released_objects.py
 
-test-newest: test-programs ## tests that depend on the API server, on the newest supported version (Go builds it once: 9 minutes)
-	SANDBERTH_BUILD=kube-apiserver $(BIN)/python -m sandberth.lab.cluster.programs kube-apiserver
-	SANDBERTH_BUILD=kube-apiserver $(PARALLEL_PYTEST) -m "versions and not soak" tests/integration
+NEWEST = SANDBERTH_BUILD=kube-apiserver,kube-scheduler
+test-newest: test-programs ## tests that depend on the API server or kube-scheduler, on the newest supported version (Go builds them once: 10 minutes)
+	$(NEWEST) $(BIN)/python -m sandberth.lab.cluster.programs kube-apiserver kube-scheduler
+	$(NEWEST) $(PARALLEL_PYTEST) -m "versions and not soak" tests/integration
 
 test-autoscaler: programs ## Sandboxes and plain Pods under Karpenter (16 minutes; Go builds it once: 4 more)
 	$(BIN)/python -m tests.long.autoscaler.karpenter

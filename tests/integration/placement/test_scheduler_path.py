@@ -25,7 +25,7 @@ from tests.integration.support.node_group import (
 from tests.integration.support.sandboxes import Sandboxes, attempt_of, ready_pod, simulate, wait_until_views_match_pods
 from tests.integration.support.scheduler_path import HOSTNAME, LABELS, a_claim, a_volume, near, no_scheduler, on
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.versions]
 
 
 @pytest.fixture

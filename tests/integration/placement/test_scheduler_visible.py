@@ -21,7 +21,7 @@ from tests.integration.support.cli import run_command
 from tests.integration.support.harness import wait_for
 from tests.support.exposition import labels_by_metric
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.versions]
 
 COMPONENTS = Path(__file__).parents[3] / "manifests/components"
 PODS = "/api/v1/namespaces/default/pods"
