@@ -152,6 +152,7 @@ async def test_api_server_sees_the_same_impersonated_uid_groups_and_extras_as_fr
     assert expected["userInfo"].keys() == {"username", "uid", "groups", "extra"}
 
 
+@pytest.mark.versions
 def test_command_names_the_cause_if_its_user_may_not_impersonate(plugin):
     plugin.issue("CN=alice")
     command = [sys.executable, "-m", "sandberth", "list", "--kubeconfig", plugin.kubeconfig(**{"as": "bob"})]

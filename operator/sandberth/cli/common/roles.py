@@ -21,7 +21,9 @@ _ROLE_OPENS = {
 
 def missing_right_message(user: str, verb: str, resource: str, group: str, namespace: str | None) -> str:
     what = f"{resource}.{group}" if group else resource
-    if verb == "impersonate":  # Of the usual roles only cluster-admin allows this, which is too much to suggest.
+    if verb.startswith("impersonate-on:"):
+        what = "users"  # Newer API servers name the verb and resource of the request, and not who was impersonated.
+    if verb.startswith("impersonate"):  # Of the usual roles only cluster-admin allows this, too much to suggest.
         return f"{user} may not impersonate these {what}; correct the kubeconfig's `as` fields, or ask an administrator"
     role = _role(verb, resource, group, in_namespace=bool(namespace))
     command = _binding_command(user, role, namespace)

@@ -72,6 +72,21 @@ def test_forbidden_read_in_the_whole_cluster_first_suggests_asking_an_administra
     assert said.startswith("eve may not list nodes in the whole cluster; ask an administrator to run this command")
 
 
+@pytest.mark.parametrize(
+    ("verb", "resource", "group", "scope"),
+    [
+        ("impersonate", "users", "", IN_CLUSTER),
+        ("impersonate:user-info", "users", "authentication.k8s.io", IN_CLUSTER),
+        ("impersonate-on:user-info:list", "sandboxes", "sandberth.dev", IN_TEAM),
+    ],
+)
+def test_refused_impersonation_points_to_the_kubeconfig_in_each_wording_of_the_server(verb, resource, group, scope):
+    said = rejection_message(forbidden("eve", verb, resource, group, scope))
+
+    assert said.startswith("eve may not impersonate these users")
+    assert "correct the kubeconfig" in said
+
+
 def test_cli_keeps_the_server_message_of_a_403_that_rbac_did_not_cause() -> None:
     assert rejection_message(ApiError(403, "Forbidden", "quota")) == "403 Forbidden: quota"
 
