@@ -13,7 +13,7 @@ from sandberth.kube.names import FreshReason, SchedulableReason
 _SATURATED_CPU_PERCENT = 95
 STALE_MESSAGE = (
     f"its report is stale: none has come for over {USAGE_EXPIRES_AFTER_INTERVALS} intervals, "
-    "so its usage is unknown; check its reporter"
+    "so its usage may be out of date; check its reporter"
 )
 
 
