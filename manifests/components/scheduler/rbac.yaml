@@ -1,4 +1,5 @@
-# Kubernetes' own roles for a scheduler, its Lease, and read access for `sandberth scores`.
+# Kubernetes' own roles for a scheduler, its Lease, and what the extender, `sandberth scores`, reads.
+# The extender only needs to read, but it shares kube-scheduler's Pod and token, and so has all of these permissions.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
