@@ -116,10 +116,11 @@ class Snapshot:
         template_annotations = template_metadata.get("annotations") or {}
         annotated = template_annotations.get(_DEFAULT_CONTAINER, sandbox_annotations.get(_DEFAULT_CONTAINER))
 
-        containers = template["spec"]["containers"]
-        init_containers = template["spec"].get("initContainers") or ()
-        container_names = [str(container.get("name", "")) for container in (*containers, *init_containers)]
-        return str(annotated) if annotated in container_names else container_names[0]
+        names = _container_names(template["spec"].get("containers"))
+        init_names = _container_names(template["spec"].get("initContainers"))
+        if annotated in (*names, *init_names):
+            return str(annotated)
+        return names[0] if names else CONTAINER
 
     def updated(self, manifest: dict[str, Any]) -> "Snapshot":
         """Return a snapshot of a newer manifest. Raises SandboxNotFound if the Sandbox was deleted and recreated."""
@@ -217,3 +218,13 @@ def _is_true(condition: Condition | None) -> bool:
 
 def _joined(reason: str, message: str) -> str:
     return ", ".join(part for part in (reason, message) if part)
+
+
+def _container_names(containers: object) -> list[str]:
+    """Return the names in a template's list of containers, and skip what is malformed.
+
+    The CRD accepts any value there. Such a Sandbox gets no Pod, and the caller should see that instead of a TypeError.
+    """
+    if not isinstance(containers, list):
+        return []
+    return [str(container.get("name", "")) for container in containers if isinstance(container, dict)]

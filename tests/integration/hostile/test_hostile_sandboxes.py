@@ -211,6 +211,7 @@ STORED_SPECS: dict[str, tuple[object, str]] = {
     "shutdown-year-0": ({**IMAGE, "lifetime": {"shutdownTime": "0000-01-01T00:00:00Z"}}, "spec.lifetime.shutdownTime"),
     "template-null": ({"podTemplate": {"spec": None}}, "spec.podTemplate.spec: "),
     "no-containers": ({"podTemplate": {"spec": {"containers": []}}}, "spec.podTemplate.spec: containers must list"),
+    "container-number": ({"podTemplate": {"spec": {"containers": [1]}}}, "spec.podTemplate.spec: containers[0] must"),
     "template-labels": (
         {"podTemplate": {"metadata": {"labels": {"a": 1}}, "spec": {"containers": CONTAINERS}}},
         "spec.podTemplate.metadata.labels.a: ",

@@ -71,6 +71,15 @@ def test_default_container_follows_the_kubectl_annotation_or_is_the_first_contai
     assert Snapshot(body(template={"metadata": {"annotations": annotations}, "spec": spec})).container == chosen
 
 
+@pytest.mark.parametrize("malformed", [[], None, "busybox", 1, [1]], ids=repr)
+def test_default_container_is_known_even_if_the_stored_template_is_malformed(malformed):
+    def container(**spec):
+        return Snapshot({"metadata": {}, "spec": {"podTemplate": {"spec": spec}}}).container
+
+    assert container(containers=malformed) == "sandbox"
+    assert container(containers=[{"name": "agent"}], initContainers=malformed) == "agent"
+
+
 async def test_error_after_a_forgotten_async_with_names_it_and_the_form_for_notebooks(client):
     sandbox = client._wrap(body(**REQUIRED) | {"metadata": {"name": "box", "namespace": "team", "uid": "1"}})
 

@@ -90,6 +90,9 @@ def test_sandbox_memory_accepts_every_valid_quantity_format(memory: object) -> N
         ),
         ({"image": "b"}, "spec: resources.cpu and resources.memory are required with image"),
         ({"podTemplate": {"spec": {"containers": []}}}, "spec.podTemplate.spec: containers must list at least one"),
+        ({"podTemplate": {"spec": {"containers": None}}}, "spec.podTemplate.spec: containers must list at least one"),
+        ({"podTemplate": {"spec": {"containers": "main"}}}, "spec.podTemplate.spec: containers must list at least one"),
+        ({"podTemplate": {"spec": {"containers": [{}, 1]}}}, "spec.podTemplate.spec: containers[1] must be an object"),
         ({"podTemplate": {"spec": {"containers": [{}]}}, "args": ["a"]}, "belong to image"),
         (an_image_spec(resources={"cpu": 1, "memory": "1Gi", "extended": {"gpu": 1}}), "spec.resources.extended: an"),
         (
