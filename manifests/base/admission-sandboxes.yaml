@@ -30,10 +30,12 @@ spec:
   - {name: oldSpec, expression: "oldObject != null && type(oldObject.?spec.orValue('')) == map ? oldObject.spec : {}"}
   - {name: oldStatus, expression: "oldObject != null && type(oldObject.?status.orValue('')) == map ? oldObject.status : {}"}
   - {name: oldNode, expression: "variables.oldStatus.?nodeName.orValue('')"}
-  - name: pod
+  - name: templateSpec
     expression: >-
-      !variables.deleting && type(variables.spec.?podTemplate.orValue('')) == map &&
+      type(variables.spec.?podTemplate.orValue('')) == map &&
       type(variables.spec.podTemplate.?spec.orValue('')) == map ? variables.spec.podTemplate.spec : {}
+  - {name: pod, expression: "variables.deleting ? {} : variables.templateSpec"}
+  - {name: containers, expression: "variables.templateSpec.?containers.orValue([])"}
   - {name: specPath, expression: "object.kind == 'SandboxPool' ? 'spec.template.spec' : 'spec'"}
   - {name: size, expression: "type(variables.spec.?resources.orValue('')) == map ? variables.spec.resources : {}"}
   - name: cpu
@@ -50,6 +52,8 @@ spec:
       ['schedulingGroup', 'workloadRef'].filter(key,
       key in variables.pod && variables.pod[key] != null && variables.pod[key] != {} &&
       variables.pod[?key] != variables.oldSandboxSpec.?podTemplate.?spec[?key])
+  # Nor do malformed containers, as long as their template stays as it is.
+  - {name: keepsTemplate, expression: "variables.spec.?podTemplate == variables.oldSandboxSpec.?podTemplate"}
   validations:
   - expression: "variables.keepsSize || !has(variables.spec.image) || has(variables.size.cpu)"
     messageExpression: "variables.specPath + ': resources.cpu and resources.memory are required with image'"
@@ -63,6 +67,12 @@ spec:
   # The excepted annotations keep an operator from starting a Sandbox with a field that it does not know.
   - expression: "variables.deleting || variables.annotations.all(key, !key.startsWith('sandberth.dev/') || (key.startsWith('sandberth.dev/requires-') && key.endsWith('-field')))"
     message: "metadata.annotations: keys that start with sandberth.dev/ belong to Sandberth"
+  - expression: >-
+      !has(variables.spec.podTemplate) || variables.keepsTemplate || (type(variables.containers) == list &&
+      size(variables.containers) > 0 && variables.containers.all(container, type(container) == map))
+    messageExpression: >-
+      variables.specPath + '.podTemplate.spec.containers: containers must list at least one container, ' +
+      'each as an object such as {name: main, image: busybox}'
   - expression: "size(variables.pod) == 0 || !has(variables.spec.runAs)"
     message: "spec.runAs: runAs belongs to image; with podTemplate set securityContext in podTemplate.spec"
   - expression: "size(variables.pod) == 0 || !has(variables.spec.runtimeClassName)"

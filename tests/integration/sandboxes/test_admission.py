@@ -182,6 +182,67 @@ def test_invalid_sandbox_spec_is_rejected_with_a_message_naming_the_field(
     assert message in refusal_of(objects, "default", spec)
 
 
+MALFORMED_CONTAINERS: dict[str, object] = {
+    "empty": [],
+    "null": None,
+    "text": "busybox",
+    "map": CONTAINERS[0],
+    "number-entry": [1],
+    "null-entry": [*CONTAINERS, None],
+}
+CONTAINERS_PATHS = {
+    "Sandbox": "spec.podTemplate.spec.containers",
+    "SandboxPool": "spec.template.spec.podTemplate.spec.containers",
+}
+
+
+@pytest.mark.parametrize("body_of", [sandbox_body, pool_body])
+@pytest.mark.parametrize("way", ["--server-side", "--server-side=false"])
+def test_kubectl_apply_rejects_missing_or_malformed_containers_and_names_the_field(kubectl, namespace, way, body_of):
+    specs = {case: a_template_spec(containers=value) for case, value in MALFORMED_CONTAINERS.items()}
+    specs["missing"] = {"podTemplate": {"spec": {"hostname": "a"}}}
+    valid = body_of(namespace, a_template_spec())
+    field = f" {CONTAINERS_PATHS[valid['kind']]}: "
+
+    def cases_not_rejected() -> dict[str, str]:
+        errors = {
+            case: kubectl("apply", way, "-f", "-", input=json.dumps(body_of(namespace, spec)), check=False).stderr
+            for case, spec in specs.items()
+        }
+        return {case: error for case, error in errors.items() if field not in error}
+
+    assert cases_not_rejected() == {}
+    kubectl("apply", way, "-f", "-", input=json.dumps(valid))
+    assert cases_not_rejected() == {}
+
+
+@pytest.mark.parametrize("body_of", [sandbox_body, pool_body])
+def test_malformed_containers_that_are_stored_block_only_changes_to_their_template(
+    objects, kubectl, namespace, body_of
+):
+    kind = body_of(namespace, {})["kind"]
+    with schema_disabled(kubectl, SANDBOX_KIND):
+        for name, containers in MALFORMED_CONTAINERS.items():
+            metadata = {"name": name, "namespace": namespace, "finalizers": ["example.com/one"]}
+            objects.create(body_of(namespace, a_template_spec(containers=containers)) | {"metadata": metadata})
+
+    def edit(name: str, spec: Object) -> str:
+        change = {"spec": body_of(namespace, spec)["spec"]}
+        return refusal(lambda: objects.patch(kind, name, change, namespace))
+
+    complaint = f"{CONTAINERS_PATHS[kind]}: containers must list at least one container"
+    for name in MALFORMED_CONTAINERS:
+        assert edit(name, {"recovery": "Never"}) == "", name
+        assert complaint in edit(name, {"podTemplate": {"spec": {"hostname": "other"}}}), name
+    assert edit("empty", a_template_spec()) == ""
+
+    for name in MALFORMED_CONTAINERS:
+        objects.delete(kind, name, namespace)
+        assert complaint in edit(name, a_template_spec(containers=[2])), name
+        objects.patch(kind, name, {"metadata": {"finalizers": None}}, namespace)
+    assert objects.list(kind, namespace) == []
+
+
 PRIVILEGED = {"name": "evil", "image": "b", "securityContext": {"privileged": True}}
 
 

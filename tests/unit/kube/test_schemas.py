@@ -150,7 +150,12 @@ def _edit(schema: dict[str, Any], path: str) -> dict[str, Any]:
         ("spec.lifetime.shutdownTime", "format", "date", "format is 'date'"),
         ("spec.lifetime", "properties", {}, "spec.lifetime.shutdownTime: in the model only"),
         ("spec.resources.memory", INT_OR_STRING, False, "spec.resources.memory: type"),
-        ("spec.podTemplate.spec", "x-kubernetes-preserve-unknown-fields", False, "containers: in the CRD only"),
+        (
+            "spec.podTemplate.spec",
+            "x-kubernetes-preserve-unknown-fields",
+            False,
+            "containers: required in the CRD only",
+        ),
         ("status", "properties", {"surprise": {"type": "string"}}, "status.surprise: in the CRD only"),
     ],
 )

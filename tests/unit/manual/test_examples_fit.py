@@ -2,21 +2,16 @@
 
 import asyncio
 import re
-from pathlib import Path
 
 import pytest
-import yaml
 
 from sandberth.kube.names import API_VERSION, SANDBOX_KIND, SANDBOXPOOL_KIND
 from sandberth.lab.cluster.kind.configuration import MIN_NODE_SIZE
-from tests.support import documents
+from tests.support.examples import FILES, PAGES, ROOT, objects_in
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
-ROOT = Path(__file__).parents[3]
 SAMPLES = ROOT / "manifests/examples/kind/samples.yaml"
-PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
-FILES = sorted([*ROOT.glob("manifests/examples/**/*.yaml"), *ROOT.glob("docs/examples/**/*.yaml")])
 # Each worker may have a replica of the operator, the reporter, the network plugin and a replica of CoreDNS.
 SYSTEM_REQUESTS = {"cpu": "310m", "memory": "416Mi"}
 NEED_SPECIAL_NODES = {
@@ -28,17 +23,7 @@ NEED_SPECIAL_NODES = {
     "tutorial.md:load-$number",
     "untrusted-code.md:untrusted",
 }
-HERE_DOCUMENT = re.compile(r"<<'?(?P<end>\w+)'?\n(?P<text>apiVersion.*?)^(?P=end)$", re.MULTILINE | re.DOTALL)
 CPU_ARGUMENT = re.compile(r'(?:sandberth run .*--cpus? |[ (]cpu="?)(\d[\d.]*m?)')
-
-
-def objects_in(path):
-    if path.suffix == ".yaml":
-        return list(yaml.safe_load_all(path.read_text()))
-    found = documents.objects(path)
-    for match in HERE_DOCUMENT.finditer(path.read_text()):
-        found += yaml.safe_load_all(match["text"])
-    return found
 
 
 def examples(kind):
