@@ -38,7 +38,7 @@ from tests.integration.support.scheduler_path import (
 )
 from tests.support.exposition import value_of
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.versions]
 
 OURS = names.SCHEDULER_NAME
 PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
@@ -317,6 +317,16 @@ def test_extender_counts_the_pods_that_the_scheduler_bound_while_the_extender_wa
     before = pods.scored()
     pods.wait_until_counted(pods.place(5))
     wait_for(lambda: pods.scored() > before, what="kube-scheduler asks again")
+
+
+def test_burst_is_spread_over_the_nodes_while_the_extender_is_down(cluster, pods):
+    services.stop(cluster, services.SCORES)
+    try:
+        counts = pods.place(30)
+    finally:
+        services.start_scheduler(cluster)
+
+    assert max(counts.values()) <= 22  # Random choices exceed this in one run of 200,000.
 
 
 def test_sandberth_scheduler_has_its_own_lease_and_ignores_pods_of_the_default_scheduler(
