@@ -237,7 +237,8 @@ STORED_STATUSES: dict[str, tuple[object, str]] = {
 REPAIRED = {"status-text", "conditions", "condition-number", "condition-typeless"}
 REPAIRED |= {"attempt", "view"}  # The operator treats an unreadable `status.placement` as absent.
 # UNWRITABLE names Sandboxes whose spec breaks the CRD's validation rules, so the API server rejects status writes.
-UNWRITABLE = {"spec-text", "image-number"}
+# It would excuse an unchanged spec, but never takes one as unchanged whose template has fields without a schema.
+UNWRITABLE = {"spec-text", "image-number", "both"}
 
 
 def _stored(namespace: str, name: str, fields: Mapping[str, object]) -> str:
