@@ -54,6 +54,18 @@ spec:
       variables.pod[?key] != variables.oldSandboxSpec.?podTemplate.?spec[?key])
   # Nor do malformed containers, as long as their template stays as it is.
   - {name: keepsTemplate, expression: "variables.spec.?podTemplate == variables.oldSandboxSpec.?podTemplate"}
+  - name: changedFields
+    expression: >-
+      (variables.spec.map(key, key) + variables.oldSpec.filter(key, !(key in variables.spec)))
+      .filter(key, !(key in ['lifetime', 'suspended']) && variables.spec[?key] != variables.oldSpec[?key])
+  # Where a field is an object before and after, name its members: spec.resources.cpu rather than spec.resources.
+  - name: changedPaths
+    expression: >-
+      variables.changedFields.map(key,
+      type(variables.spec[?key].orValue('')) != map || type(variables.oldSpec[?key].orValue('')) != map ? 'spec.' + key :
+      (variables.spec[key].map(member, member) + variables.oldSpec[key].filter(member, !(member in variables.spec[key])))
+      .filter(member, variables.spec[key][?member] != variables.oldSpec[key][?member])
+      .map(member, 'spec.' + key + '.' + member).join(', '))
   validations:
   - expression: "variables.keepsSize || !has(variables.spec.image) || has(variables.size.cpu)"
     messageExpression: "variables.specPath + ': resources.cpu and resources.memory are required with image'"
@@ -102,10 +114,12 @@ spec:
       variables.specPath + '.podTemplate.spec: ' + variables.newGangFields[0] + ' is not supported; Sandberth cannot start a gang'
   - expression: "!has(variables.pod.ephemeralContainers) || variables.pod.ephemeralContainers == null || variables.pod.ephemeralContainers == []"
     message: "spec.podTemplate.spec.ephemeralContainers: ephemeralContainers cannot be part of a new Pod; use kubectl debug"
-  - expression: >-
-      variables.oldNode == '' || variables.oldNode == null || (variables.spec.map(key, key) + variables.oldSpec.map(key, key))
-      .all(key, key in ['lifetime', 'suspended'] || variables.spec[?key] == variables.oldSpec[?key])
-    message: "spec: spec is immutable once the Sandbox is placed on a node; only spec.lifetime may change, and spec.suspended. To change more, recreate it with kubectl replace --force, or suspend it first"
+  - expression: "variables.oldNode == '' || variables.oldNode == null || size(variables.changedFields) == 0"
+    messageExpression: >-
+      'spec: spec is immutable once the Sandbox is placed on a node, but this changes ' + variables.changedPaths.join(', ') +
+      '. Another spelling of a value, such as "1" for 1, counts as a change, so keep the stored one. ' +
+      'Only spec.lifetime and spec.suspended may change. ' +
+      'To change more, recreate the Sandbox with kubectl replace --force, or suspend it first'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -22,9 +22,11 @@ from tests.integration.support.stored import schema_disabled
 
 pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.usefixtures("no_operator")]
 
-IMMUTABLE = (
-    "spec is immutable once the Sandbox is placed on a node; only spec.lifetime may change, and spec.suspended. "
-    "To change more, recreate it with kubectl replace --force, or suspend it first"
+IMMUTABLE = "spec: spec is immutable once the Sandbox is placed on a node"
+ADVICE = (
+    'Another spelling of a value, such as "1" for 1, counts as a change, so keep the stored one. '
+    "Only spec.lifetime and spec.suspended may change. "
+    "To change more, recreate the Sandbox with kubectl replace --force, or suspend it first"
 )
 
 
@@ -409,6 +411,29 @@ def test_spec_of_a_placed_sandbox_is_immutable_even_for_equivalent_values_such_a
     result = patch(objects, namespace, {"spec": change})
 
     assert IMMUTABLE in result
+
+
+@pytest.mark.parametrize(
+    ("change", "fields"),
+    [
+        ({"resources": {"cpu": "1"}}, ["spec.resources.cpu"]),
+        ({"resources": {"cpu": 2, "memoryLimit": "2Gi"}}, ["spec.resources.cpu", "spec.resources.memoryLimit"]),
+        ({"placement": {"architecture": None}}, ["spec.placement.architecture"]),
+        ({"placement": None, "args": ["a"], "image": "other"}, ["spec.args", "spec.image", "spec.placement"]),
+        ({"command": ["ash"], "suspended": True, "lifetime": {"ttlSecondsAfterFinished": 5}}, ["spec.command"]),
+    ],
+    ids=["another spelling", "two members", "a removed member", "added, changed and removed", "beside mutable fields"],
+)
+def test_immutability_error_names_exactly_the_fields_that_differ_and_says_that_spelling_counts(
+    objects: Objects, namespace: str, change: dict[str, Any], fields: list[str]
+) -> None:
+    place_new(objects, namespace, an_image_spec(cpu=1, command=["sh"], placement={"architecture": "amd64"}))
+
+    message = patch(objects, namespace, {"spec": change})
+
+    named, _, advice = message.partition(f"{IMMUTABLE}, but this changes ")[2].partition(". ")
+    assert sorted(named.split(", ")) == fields, message
+    assert advice == ADVICE
 
 
 @pytest.mark.parametrize("cleared", [None, ""])
