@@ -218,6 +218,15 @@ def test_kubectl_apply_rejects_missing_or_malformed_containers_and_names_the_fie
     assert cases_not_rejected() == {}
 
 
+def test_name_of_a_pool_must_fit_into_a_label(objects, namespace):
+    def refusal_for(name):
+        metadata = {"name": name, "namespace": namespace}
+        return refusal(lambda: objects.create(pool_body(namespace) | {"metadata": metadata}))
+
+    assert refusal_for("a" * 63) == ""
+    assert "metadata.name may have at most 63 characters" in refusal_for("a" * 64)
+
+
 @pytest.mark.parametrize("body_of", [sandbox_body, pool_body])
 def test_malformed_containers_that_are_stored_block_only_changes_to_their_template(
     objects, kubectl, namespace, body_of

@@ -69,3 +69,10 @@ def test_closed_schema_of_a_pool_accepts_any_field_of_a_pod_but_no_misspelt_fiel
     pool = {"spec": {"redy": 1, "template": {"spec": {"podTemplate": {"spec": pod}}}}}
 
     assert list(violations(pool, schemas["SandboxPool"])) == [".spec.redy: unknown"]
+
+
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_example_stays_valid_with_a_namespace_labels_and_annotations(schemas, example):
+    metadata = {"name": "a", "namespace": "team", "labels": {"a": "b"}, "annotations": {"a": "b"}}
+
+    assert list(violations(example | {"metadata": metadata}, schemas[example["kind"]])) == []
