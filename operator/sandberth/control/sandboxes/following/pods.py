@@ -24,6 +24,7 @@ from sandberth.control.sandboxes.status import building as statuses
 from sandberth.control.sandboxes.status.writer import StatusWriter
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.volumes import has_provisioning_failed, waits_for_own_volume
+from sandberth.control.telemetry.redaction import WAITS_FOR_SCHEDULER
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError, Unreachable
@@ -292,7 +293,7 @@ class Pods:
     def _no_node_message(self, pod: PodFacts) -> str:
         scheduler_name = self._state.settings.scheduler_name
         scheduler = f"the scheduler {scheduler_name}" if scheduler_name else "kube-scheduler"
-        message = f"the Pod waits for {scheduler} to bind it to any node"
+        message = f"{WAITS_FOR_SCHEDULER} {scheduler} to bind it to any node"
         if pod.unschedulable:
             message += f": {pod.unschedulable}"
         if unlisted := self._state.fleet.unlisted_resources(pod.requests):
