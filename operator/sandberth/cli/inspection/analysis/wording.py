@@ -12,6 +12,17 @@ _REASONS: Mapping[str, type[Reason]] = {
     SandboxCondition.FINISHED: FinishedReason,
     SandboxCondition.STALLED: FinishedReason,
 }
+# With these reasons a Sandbox waits even if a node has room. Each text completes "no node can take it until".
+BLOCKED_UNTIL: Mapping[str, str] = {
+    PlacedReason.QUOTA_EXCEEDED: "its namespace has enough free quota",
+    PlacedReason.REFUSED_BY_POLICY: "the API server admits its Pod",
+    PlacedReason.INVALID_POD: "its Pod is valid",
+    PlacedReason.POD_NAME_TAKEN: "the other Pod with its name is gone",
+    PlacedReason.CREATE_UNANSWERED: "the API server answers the request for its Pod",
+    PlacedReason.INTERNET_NOT_ALLOWED: "the network Internet is enabled in its namespace",
+    PlacedReason.NETWORK_POLICY_MISSING: "its NetworkPolicies are in force",
+    PlacedReason.SCHEDULING_GATED: "its Pod's scheduling gates are removed",
+}
 
 
 def in_words(condition: Condition, phase: Phase | None = None) -> str:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from sandberth.control.cache.cachedsandbox import CachedSandbox
 from sandberth.control.sandboxes.reconcile.notes import SandboxNotes
+from sandberth.control.sandboxes.reconcile.remarks import LaterRemark, with_remarks
 from sandberth.control.sandboxes.reconcile.stages import attempt_number
 from sandberth.kube.names import Network, RunAs
 from sandberth.kube.resources.pods import PodFacts
@@ -83,7 +84,8 @@ class Work:
         """Return a remark for the condition Placed if a Pod's network is closed, and not as its Sandbox asked."""
         if pod.network in {Network.OPEN, self.sandbox.spec.network}:
             return []
-        return [f"its network is {pod.network}, because an administrator has set that as the default or the minimum"]
+        why = "an administrator has set that as the default or the minimum"
+        return [f"{LaterRemark.NETWORK} {pod.network}, because {why}"]
 
     def decision_and_message_for(self, pod: PodFacts) -> tuple[Decision | None, str]:
         """Return a Pod's placement decision and the message for the condition Placed, which is "" if unchanged."""
@@ -91,7 +93,7 @@ class Work:
         if self.status.node_name == pod.node_name:
             return decision, message
         summary = message or f"runs on {pod.node_name}"
-        return decision, "; ".join([summary, *self._remarks_on(pod)])
+        return decision, with_remarks(summary, self._remarks_on(pod))
 
     def _own_decision_for(self, pod: PodFacts) -> tuple[Decision | None, str]:
         """Return the decision and its message, if this process chose the Pod's node."""
@@ -110,7 +112,8 @@ class Work:
             remarks.append("it runs as non-root (runAs: NonRoot), because Pod Security forbids root in its namespace")
         if self.notes.claim.missed_attempt == self.number_of(pod):
             remarks.append(self.notes.claim.miss_message)
-        remarks += [f"warning: {text}" for text in self.notes.attempts.warnings]
+        # Each remark from here on must begin with a `LaterRemark`, or `explain` takes it for part of the one above.
+        remarks += [f"{LaterRemark.WARNING} {text}" for text in self.notes.attempts.warnings]
         remarks += self.network_remarks(pod)
         remarks += _template_remarks(self.sandbox.spec)
         return remarks
@@ -121,10 +124,10 @@ def _template_remarks(spec: SandboxSpec) -> list[str]:
         return []
     remarks = []
     if spec.pod_template.spec.get("restartPolicy") is None:
-        remarks.append("restartPolicy is Never, because the template sets none")
+        remarks.append(f"{LaterRemark.RESTART_POLICY}, because the template sets none")
     # The API accepts these two beside a template, so rejecting them would make stored Sandboxes unreadable.
     if spec.resources.ephemeral_storage is not None:
-        remarks.append("resources.ephemeralStorage is ignored with podTemplate, so set it in a container's limits")
+        remarks.append(f"{LaterRemark.EPHEMERAL_STORAGE} with podTemplate, so set it in a container's limits")
     if spec.resources.extended:
-        remarks.append("resources.extended is ignored with podTemplate, so set it in a container's limits")
+        remarks.append(f"{LaterRemark.EXTENDED} with podTemplate, so set it in a container's limits")
     return remarks
