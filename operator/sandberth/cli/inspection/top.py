@@ -91,11 +91,16 @@ def show_top(
 ) -> None:
     """Show each node's load, and its score for one more Sandbox.
 
-    ACCOUNTED is the sum that placement uses. REPORTED is the allocation in the last report. UNCONFIRMED was created
-    since then. IN-PROGRESS counts creates without a response, and can be about 30 s old. The lowest SCORE wins; a node
-    that cannot take the Sandbox shows why instead. MEMORY is what is reserved, and USED-MEMORY the use in the last
-    report. If there are pools, they are listed, and WARM counts their unclaimed Pods. With a target load, STATUS marks
-    the spare nodes, which are used only if no other can serve.
+    ACCOUNTED is the CPU that the accounting mode counts. It includes warm Pods, which the score and `explain` leave
+    out. REPORTED is the allocation in the last report. UNCONFIRMED was created since then. IN-PROGRESS counts creates
+    without a response, and can be about 30 s old. The lowest SCORE wins; a node that cannot take the Sandbox shows why
+    instead.
+
+    MEMORY is the reserved memory that the accounting mode counts, so with accounting off it lacks the Pods created
+    since the last report. Placement always counts those. USED-MEMORY is the usage in the last report.
+
+    If there are pools, they are listed, and WARM counts their unclaimed Pods. With a target load, STATUS marks the
+    spare nodes, which are used only if no other can serve.
 
     Dedicated nodes are scored for a Sandbox that tolerates their taints. The CV compares only equally tainted nodes.
 

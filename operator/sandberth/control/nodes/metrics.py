@@ -99,12 +99,12 @@ NODE_METRICS: Final = (
     ),
     NodeMetric(
         "sandberth_node_accounted_cpu_cores",
-        "CPU that placement counts for the node, in the current accounting mode.",
+        "CPU that the current accounting mode counts for the node, including warm Pods.",
         lambda sample: sample.accounted.cpu_millicores / 1000,
     ),
     NodeMetric(
         "sandberth_node_accounted_memory_bytes",
-        "Memory that placement counts for the node.",
+        "Memory that the current accounting mode counts for the node. Placement does not use it.",
         lambda sample: sample.accounted.memory_bytes,
     ),
     NodeMetric(
