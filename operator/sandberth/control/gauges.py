@@ -124,7 +124,7 @@ class Gauges(Collector):
         now_s = state.now_s()
         accounts = list(state.ledger.accounts())
         eligible = [node.account for node in state.fleet.nodes.values() if node.unschedulable_reason is None]
-        fallback = sum(1 for account in eligible if now_s > account.last_report.counts_until_s)  # No recent report.
+        fallback = sum(1 for account in eligible if account.report_expired(now_s))
         yield _labeled_gauge(
             "sandberth_nodes",
             "Nodes, by eligibility.",

@@ -11,6 +11,7 @@ from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styl
 from sandberth.cli.common.question import Context, Kubeconfig, OperatorNamespace
 from sandberth.cli.inspection.querying import query_snapshot
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
+from sandberth.core.usage.profiles import CPU
 from sandberth.core.wording import counted
 from sandberth.kube import names
 
@@ -326,7 +327,7 @@ def _flags_line(snapshot: "ClusterSnapshot") -> str:
     )
     if parameters.target_load_percent:
         line += f", target load {parameters.target_load_percent}%"
-    if parameters.cpu_ceiling_percent:
+    if parameters.has_ceiling(CPU):
         line += f", CPU ceiling {parameters.cpu_ceiling_percent}%"
     return line
 

@@ -31,7 +31,7 @@ def schedulability_of(node: Node, overcommit_percent: int, now_s: float) -> Sche
         return Schedulability(False, reason, message)
     if node.health.is_failing:
         return Schedulability(False, SchedulableReason.STARTS_FAILING, failing_message(node.health))
-    why_full = _why_full(node, node.overcommit_percent(overcommit_percent))
+    why_full = _why_full(node, overcommit_percent)
     taints = ", ".join(map(str, node.facts.hard_taints))
     if taints and not node.facts.is_dedicated:
         return Schedulability(False, SchedulableReason.TAINTED, f"it is tainted with {taints}")
@@ -58,18 +58,16 @@ def _why_closed(node: Node) -> tuple[SchedulableReason, str]:
 
 def _why_full(node: Node, overcommit_percent: int) -> str:
     account = node.account
-    max_sandboxes = node.settings.max_sandboxes
-    if max_sandboxes is not None and account.sandboxes >= max_sandboxes:
-        return f"it has reached spec.maxSandboxes of its NodeCapacity, which is {max_sandboxes}"
+    if node.has_max_sandboxes:
+        return f"it has reached spec.maxSandboxes of its NodeCapacity, which is {node.settings.max_sandboxes}"
     if account.warm:
         return ""  # Warm Pods can be claimed or preempted.
     allocatable = node.facts.allocatable
-    reserved_memory = max(account.held_memory, account.requested.memory)
     is_used_up = {
         "Pod slots": len(account.allocations) >= allocatable.pods,
         "CPU requests": account.requested.cpu >= allocatable.cpu_millicores,
-        "overcommitted CPU": account.held_cpu * 100 >= overcommit_percent * allocatable.cpu_millicores,
-        "memory": reserved_memory >= allocatable.memory_bytes,
+        "overcommitted CPU": account.held_cpu >= node.overcommitted_cpu(overcommit_percent),
+        "memory": account.reserved_memory() >= allocatable.memory_bytes,
     }
     used_up = ", ".join(name for name in is_used_up if is_used_up[name])
     return f"it has run out of {used_up}" if used_up else ""

@@ -9,8 +9,8 @@ from sandberth.control.pools.notes import PoolNotes
 from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.attempt import Attempts, OpenRequest
 from sandberth.control.scheduling.autoscalers import (
-    active_ceilings,
     ask_for_node,
+    ceilings_annotation,
     needs_full_node_term,
     with_full_node_term,
 )
@@ -68,7 +68,7 @@ def _number_to_create(state: State, template: Template, notes: PoolNotes, invent
 def _build_unbound_pod(state: State, template: Template, notes: PoolNotes, slot: int) -> dict[str, Any]:
     node = _future_node(state, template)
     pod = template.build(state, notes, slot, node, state.flags.best_of_k_max_overcommit)
-    pod = as_unbound(pod, template.digest, active_ceilings(state.flags.parameters))
+    pod = as_unbound(pod, template.digest, ceilings_annotation(state.flags.parameters))
     own_selector = pod["spec"].get("nodeSelector") or {}
     pod["spec"]["nodeSelector"] = {**node.labels, **own_selector}
     if notes.avoids_full_nodes:

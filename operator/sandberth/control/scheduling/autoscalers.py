@@ -10,7 +10,7 @@ from typing import Any
 from sandberth.control.cache.cluster import State
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.ceilings import CEILINGS
+from sandberth.core.placement.ceilings import active_ceilings
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import FULL_BY_OWN_RULES, own_rules_may_apply, rejection
 from sandberth.core.placement.fit import Requirements
@@ -46,9 +46,9 @@ def needs_full_node_term(state: State, requirements: Requirements) -> bool:
     return own_rules_may_apply(state.fleet.nodes.values(), requirements, state.flags.parameters, state.now_s())
 
 
-def active_ceilings(parameters: Parameters) -> str:
+def ceilings_annotation(parameters: Parameters) -> str:
     """Describe the flags on which that answer depends, for an annotation of the Pod."""
-    return ",".join(ceiling.resource.name for ceiling in CEILINGS if ceiling.percent(parameters))
+    return ",".join(ceiling.resource.name for ceiling in active_ceilings(parameters))
 
 
 def with_full_node_term(state: State, pod: dict[str, Any]) -> dict[str, Any]:

@@ -5,7 +5,7 @@ changed that. A Pod without them comes from an earlier release, and stays.
 """
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.scheduling.autoscalers import active_ceilings, needs_full_node_term
+from sandberth.control.scheduling.autoscalers import ceilings_annotation, needs_full_node_term
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.kube.resources.pods import PodFacts
@@ -27,7 +27,7 @@ def needs_another_request(state: State, pod: PodFacts, requirements: Requirement
 
 
 def _has_outdated_term(state: State, pod: PodFacts, requirements: Requirements) -> bool:
-    if pod.unbound is None or pod.unbound.ceilings in {None, active_ceilings(state.flags.parameters)}:
+    if pod.unbound is None or pod.unbound.ceilings in {None, ceilings_annotation(state.flags.parameters)}:
         return False
     has_term = pod.full_node_term is not None
     return has_term != needs_full_node_term(state, requirements)

@@ -147,10 +147,13 @@ class Constraints:
         soft = (taint for taint in node.taints if taint.effect == "PreferNoSchedule")
         return [taint for taint in soft if not self._tolerates(taint)]
 
+    def untolerated_taints(self, node: NodeFacts) -> list[Taint]:
+        """Return the taints that keep a Pod off a node."""
+        return [taint for taint in node.hard_taints if not self._tolerates(taint)]
+
     def rejection(self, node: NodeFacts) -> Rejection | None:
-        for taint in node.taints:
-            if taint.effect != "PreferNoSchedule" and not self._tolerates(taint):
-                return Rejection.TAINTED
+        if node.taints and self.untolerated_taints(node):
+            return Rejection.TAINTED
         for key, value in self.node_selector:
             if node.labels.get(key) != value:
                 return Rejection.NODE_SELECTOR

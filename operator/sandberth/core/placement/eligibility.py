@@ -1,7 +1,6 @@
 """The filter of Best-of-K: decides whether one node can take a Sandbox."""
 
 from collections.abc import Collection
-from dataclasses import replace
 
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.ceilings import AT_A_CEILING, ceiling_for_claim, ceiling_for_new_pod
@@ -10,6 +9,7 @@ from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.largernodes import needs_larger_node
 from sandberth.core.placement.overcommitment import new_pod_overcommits_memory
 from sandberth.core.placement.parameters import Parameters
+from sandberth.core.usage.profiles import CPU, MEMORY
 
 # The rejections that come from limits of Sandberth's own, which kube-scheduler and autoscalers cannot see.
 FULL_BY_OWN_RULES = AT_A_CEILING | {Rejection.MAX_SANDBOXES}
@@ -50,17 +50,14 @@ def _lack_of_room(node: Node, requirements: Requirements, parameters: Parameters
 
 
 def _why_full(node: Node, requirements: Requirements, parameters: Parameters) -> Rejection | None:
-    max_sandboxes = node.settings.max_sandboxes
-    if max_sandboxes is not None and node.account.sandboxes + node.account.warm >= max_sandboxes:
+    if node.has_max_sandboxes_with_warm_pods:
         return Rejection.MAX_SANDBOXES
     return shortage(node, requirements, node.overcommit_percent(parameters.overcommit_percent))
 
 
 def _too_many_starting(node: Node, parameters: Parameters) -> Rejection | None:
-    if parameters.starting_cap is None:
-        return None
-    cap = parameters.starting_cap if node.settings.max_starting is None else node.settings.max_starting
-    return Rejection.STARTING if node.account.starting >= cap else None
+    cap = node.starting_cap(parameters)
+    return Rejection.STARTING if cap is not None and node.account.starting >= cap else None
 
 
 def own_rules_may_apply(
@@ -69,9 +66,9 @@ def own_rules_may_apply(
     """Return whether a node could reject a Sandbox for a reason in `FULL_BY_OWN_RULES`."""
     if any(node.settings.max_sandboxes is not None for node in nodes):
         return True
-    if parameters.cpu_ceiling_percent:
+    if parameters.has_ceiling(CPU):
         return True
-    if not parameters.memory_ceiling_percent:
+    if not parameters.has_ceiling(MEMORY):
         return False
     if requirements.requests.memory_burst_bytes > 0:
         return True
@@ -90,23 +87,18 @@ def can_ever_fit(
     if not admits(node, requirements):
         return False
     # A ceiling judges today's usage, which would fall once those Pods had ended.
-    without_ceiling = replace(parameters, memory_ceiling_percent=0, cpu_ceiling_percent=0)
-    if rejection(node.emptied(), requirements, excluded, without_ceiling, now_s) is not None:
+    if rejection(node.emptied(), requirements, excluded, parameters.without_ceilings(), now_s) is not None:
         return False
     return not needs_larger_node(node, requirements, parameters, now_s)  # This comes last, as it may scan all nodes.
 
 
 def admits_claim(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
     """Return whether a Sandbox may take a warm Pod on a node, whose limits may have been lowered since the Pod came."""
-    if not admits(node, requirements):
+    if not admits(node, requirements) or node.has_max_sandboxes:
         return False
     account = node.account
-    max_sandboxes = node.settings.max_sandboxes
-    if max_sandboxes is not None and account.sandboxes >= max_sandboxes:
-        return False
     cpu_without_warm_pods = account.held_cpu - account.score.warm_cpu
     cpu_after_claim = cpu_without_warm_pods + requirements.nominal.cpu_millicores
-    overcommit_percent = node.overcommit_percent(parameters.overcommit_percent)
-    if cpu_after_claim * 100 > overcommit_percent * account.allocatable.cpu_millicores:
+    if cpu_after_claim > node.overcommitted_cpu(parameters.overcommit_percent):
         return False
     return ceiling_for_claim(node, requirements, parameters, now_s) is None

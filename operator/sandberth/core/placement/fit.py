@@ -81,12 +81,12 @@ def shortage(node: Node, requirements: Requirements, overcommit_percent: int) ->
     allocatable = node.facts.allocatable
     nominal = requirements.nominal
     requests = requirements.requests
+    # This repeats `Node.overcommitted_cpu` without a call, because it runs for each node that a decision checks.
     if (account.held_cpu + nominal.cpu_millicores) * 100 > overcommit_percent * allocatable.cpu_millicores:
         return Rejection.OVERCOMMIT
     if account.requested.cpu + requirements.cpu_request_at(overcommit_percent) > allocatable.cpu_millicores:
         return Rejection.CPU
-    memory = max(account.held_memory + nominal.memory_bytes, account.requested.memory + requests.memory_bytes)
-    if memory > allocatable.memory_bytes:
+    if account.reserved_memory(nominal.memory_bytes, requests.memory_bytes) > allocatable.memory_bytes:
         return Rejection.MEMORY
     if len(account.allocations) + 1 > allocatable.pods:
         return Rejection.PODS

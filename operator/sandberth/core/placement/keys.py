@@ -11,7 +11,7 @@ from operator import le
 from typing import NamedTuple
 
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.ceilings import AT_A_CEILING, CEILINGS
+from sandberth.core.placement.ceilings import AT_A_CEILING, active_ceilings
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
@@ -46,8 +46,8 @@ class NamespaceKeys:
         self._failing = fleet.starts.failing()
         self._learned = [
             fleet.usage.learned[ceiling.resource]
-            for ceiling in CEILINGS
-            if ceiling.percent(parameters) and ceiling.resource.is_learned(self._profile)
+            for ceiling in active_ceilings(parameters)
+            if ceiling.resource.is_learned(self._profile)
         ]
 
     def key_of(self, namespace: str) -> NamespaceKey:

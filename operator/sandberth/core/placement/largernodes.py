@@ -21,10 +21,12 @@ def needs_larger_node(node: Node, requirements: Requirements, parameters: Parame
     """Return whether the memory ceiling keeps a Sandbox off a node even after all Sandboxes there have ended."""
     expected = node.fleet.usage.estimate(MEMORY, requirements.profile).expected
     left = memory_left(node, now_s)
-    if not parameters.memory_ceiling_percent or expected <= left:
+    if not parameters.has_ceiling(MEMORY) or expected <= left:
         return False
+    # A Pod without requests uses 10Gi of a node's 16Gi, and the Sandbox reserves 8Gi. The fit check would reject it if
+    # that Pod requested what it uses. No estimate is involved, so it waits even if there is no larger node.
     if requirements.profile.memory_bytes > left and hidden_memory(node, now_s):
-        return True  # It would not fit either if that load had requests.
+        return True
 
     # An estimate may be wrong, so the Sandbox waits only if another node has more to offer.
     min_left = _MIN_LARGER_RATIO * left
@@ -40,8 +42,7 @@ def _could_take(node: Node, requirements: Requirements, parameters: Parameters, 
     """Return whether a node would be open to the Sandbox once those on it have ended."""
     if node.health.fails_for_all or node.settings.max_sandboxes == 0:
         return False
-    allowed = parameters.memory_ceiling_percent * node.facts.allocatable.memory_bytes // 100
-    if node.usage.memory_of_others(now_s) > allowed:
+    if node.usage.memory_of_others(now_s) > node.usage_ceiling(MEMORY, parameters):
         return False
     if requirements.constraints.rejection(node.facts) is not None:
         return False

@@ -1,9 +1,10 @@
 """The settings of a placement decision, which the operator derives from the feature flags."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.placement.sampling import Sampler
+from sandberth.core.usage.profiles import MEMORY, Resource
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,3 +23,12 @@ class Parameters:
     target_load_percent: int = 0  # With 0, no node is spare.
     memory_ceiling_percent: int = 80  # With 0, there is no ceiling.
     cpu_ceiling_percent: int = 0
+
+    def ceiling_percent(self, resource: Resource) -> int:
+        return self.memory_ceiling_percent if resource is MEMORY else self.cpu_ceiling_percent
+
+    def has_ceiling(self, resource: Resource) -> bool:
+        return self.ceiling_percent(resource) > 0
+
+    def without_ceilings(self) -> "Parameters":
+        return replace(self, memory_ceiling_percent=0, cpu_ceiling_percent=0)

@@ -77,7 +77,7 @@ def load_with(scored: ScoredNode, request: Request, *, sandboxes: float, max_sha
     allocatable = node.facts.allocatable
     requirements = request.requirements
 
-    cpu_capacity = allocatable.cpu_millicores * node.overcommit_percent(request.parameters.overcommit_percent) / 100
+    cpu_capacity = node.overcommitted_cpu(request.parameters.overcommit_percent)
     extra_sandboxes = _clamp(sandboxes, max_share * cpu_capacity / requirements.scored_cpu)
 
     extra_bytes = sandboxes * requirements.nominal.memory_bytes

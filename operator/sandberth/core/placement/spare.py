@@ -176,6 +176,7 @@ def _room(node: Node, parameters: Parameters) -> Load:
     pods = target * allocatable.pods - others.pods
     if node.settings.max_sandboxes is not None:
         pods = min(pods, target * node.settings.max_sandboxes)
+    # `Node.overcommitted_cpu` would round differently, which decides whether a node at exactly its target is full.
     overcommit = node.overcommit_percent(parameters.overcommit_percent) / 100
     room = Load(
         target * overcommit * allocatable.cpu_millicores - others.nominal_cpu,

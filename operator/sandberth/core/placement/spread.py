@@ -25,8 +25,7 @@ def cpu_spread(nodes: Iterable[Node], parameters: Parameters) -> Spread:
     """Compare the CPU that the nodes hold, as a share of their overcommitted capacity."""
 
     def held_share(node: Node) -> float:
-        capacity = node.facts.allocatable.cpu_millicores * node.overcommit_percent(parameters.overcommit_percent) / 100
-        return node.account.reconciled.cpu_millicores / capacity
+        return node.account.reconciled.cpu_millicores / node.overcommitted_cpu(parameters.overcommit_percent)
 
     return spread_of(nodes, parameters, held_share)
 

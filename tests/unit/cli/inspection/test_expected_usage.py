@@ -97,7 +97,7 @@ def test_operator_and_command_say_that_an_empty_node_is_smaller_than_the_expecte
 
     choice = choose(fleet, BURSTING, parameters=CEILINGS_ON, rng=Random(0), now_s=NOW_S)
     _, rejected = evaluate_all(fleet, BURSTING, parameters=CEILINGS_ON, now_s=NOW_S)
-    by_reason = {each.reason: each for each in obstacles(rejected, BURSTING, CEILINGS_ON)}
+    by_reason = {each.reason: each for each in obstacles(rejected, BURSTING, CEILINGS_ON, NOW_S)}
 
     assert "more than some nodes have in total" in no_node_message(choice, fleet, BURSTING, CEILINGS_ON, NOW_S)
     obstacle = by_reason[Rejection.MEMORY_CEILING]

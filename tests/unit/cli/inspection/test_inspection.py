@@ -140,7 +140,7 @@ def test_ranking_of_all_nodes_includes_the_penalty_for_a_missing_report() -> Non
 def obstacle_for(fleet: Fleet, parameters: Parameters = PARAMETERS, **requirements: object) -> Obstacle:
     wish = some_requirements(**requirements)
     _, rejected = evaluate_all(fleet, wish, parameters=parameters, now_s=NOW_S)
-    (only,) = obstacles(rejected, wish, parameters)
+    (only,) = obstacles(rejected, wish, parameters, NOW_S)
     return only
 
 
@@ -266,7 +266,7 @@ def test_every_node_rejection_reason_has_a_suggested_remedy(reason: Rejection) -
     node = fleet.nodes["uid-of-node-a"]
 
     (obstacle,) = obstacles(
-        {reason: [node]}, some_requirements(requests=Requests(1, 1, extended=(("a/b", 1),))), PARAMETERS
+        {reason: [node]}, some_requirements(requests=Requests(1, 1, extended=(("a/b", 1),))), PARAMETERS, NOW_S
     )
 
     assert obstacle.remedy
@@ -278,7 +278,7 @@ def test_obstacle_gives_huge_pages_with_a_unit_and_treats_zero_as_not_listed(lis
     fleet = a_fleet(a_node(allocatable=an_allocatable(extended={"hugepages-2Mi": listed})))
     requirements = some_requirements(requests=Requests(1, 1, extended=(("hugepages-2Mi", 2**31),)))
 
-    (obstacle,) = obstacles({Rejection.EXTENDED: list(fleet.nodes.values())}, requirements, PARAMETERS)
+    (obstacle,) = obstacles({Rejection.EXTENDED: list(fleet.nodes.values())}, requirements, PARAMETERS, NOW_S)
 
     assert expected in str(obstacle)
 

@@ -8,14 +8,14 @@ from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warnin
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.cli.doctor.checks.objects import skipped
 from sandberth.cli.doctor.checks.sandboxpods import last_attempt
-from sandberth.core.nodes.constraints import PodToleration
+from sandberth.core.nodes.constraints import Constraints, PodToleration
 from sandberth.core.nodes.facts import NodeFacts
+from sandberth.core.nodes.report import REPORT_EXPIRES_AFTER_INTERVALS
 from sandberth.core.wording import counted
 from sandberth.kube.names import SchedulableReason
 from sandberth.kube.resources.nodes import convert_node, node_facts
 
 _CHECK = "nodes"
-_OUTDATED_INTERVALS = 10
 _MAX_EVENT_AGE_SECONDS = 600  # The operator repeats an Event every five minutes while its cause lasts.
 _REPORTER = "see the reporter's Pod on that node and its log (docs/reporter.md, When something is wrong)"
 _VIRTUAL_NODE_LABELS = {("eks.amazonaws.com/compute-type", "fargate"), ("type", "virtual-kubelet")}
@@ -67,7 +67,7 @@ def _is_tolerable(node: NodeFacts, tolerations: Sequence[PodToleration]) -> bool
     """Return whether Sandboxes can use a tainted node. If the user names no tolerations, any dedicated one counts."""
     if not tolerations:
         return node.is_dedicated
-    return all(any(each.tolerates(taint) for each in tolerations) for taint in node.hard_taints)
+    return not Constraints(tolerations=tuple(tolerations)).untolerated_taints(node)
 
 
 def _is_virtual(node: Object) -> bool:
@@ -179,7 +179,7 @@ def _outdated(capacities: Sequence[Object], now: datetime) -> Iterator[Finding]:
         if reported_at is not None:
             ages.append((now - reported_at).total_seconds() / max(0.1, float(report.get("intervalSeconds") or 20)))
     all_marked_stale = all(condition_of(capacity, "Fresh").get("status") != "True" for capacity in capacities)
-    if ages and min(ages) > _OUTDATED_INTERVALS and not all_marked_stale:
+    if ages and min(ages) > REPORT_EXPIRES_AFTER_INTERVALS and not all_marked_stale:
         yield error(
             _CHECK,
             f"the newest report of any node is {min(ages):.0f} intervals old, by the clock of this machine, and no "

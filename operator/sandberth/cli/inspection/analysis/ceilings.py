@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from sandberth.cli.inspection.analysis.obstacles import LARGER_NODE_REMEDY, Obstacle, ceiling_remedy
 from sandberth.control.scheduling.explanation import EXCEEDS_SOME_NODES, quoted_estimate
-from sandberth.core.placement.ceilings import CEILINGS
+from sandberth.core.placement.ceilings import active_ceilings
 from sandberth.core.placement.parameters import Parameters
 from sandberth.kube.names import SandboxCondition
 from sandberth.kube.resources.sandbox import Sandbox
@@ -28,10 +28,10 @@ def recorded_ceilings(sandbox: Sandbox, parameters: Parameters, computed: Sequen
 
     examples = {each.reason: each.nodes for each in computed}
     found = []
-    for ceiling in CEILINGS:
+    for ceiling in active_ceilings(parameters):
         count = status.placement.rejected.get(ceiling.rejection)
         estimate = quoted_estimate(placed.message, ceiling)
-        if not count or not estimate or not ceiling.percent(parameters):
+        if not count or not estimate:
             continue
         if EXCEEDS_SOME_NODES in estimate:
             remedy = LARGER_NODE_REMEDY

@@ -14,7 +14,7 @@ from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, end_warm_pods, give_way
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.bestofk import rank_all
-from sandberth.core.placement.ceilings import CEILINGS
+from sandberth.core.placement.ceilings import active_ceilings
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import namespace_path, path_of
@@ -71,7 +71,7 @@ async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> W
         # Explain why no node fits as if unclaimed warm Pods were gone, because they would be deleted to make room.
         end_warm_pods(snapshot, (uid for uid in warm.pods if not warm.is_held(uid)))
         _, rejected = rank_all(snapshot.state.request(requirements))
-        stops = obstacles(rejected, requirements, parameters)
+        stops = obstacles(rejected, requirements, parameters, snapshot.now_s)
     notes = [*_notes(snapshot, sandbox), *await _namespace_notes(snapshot, sandbox.namespace)]
     notes += _ceiling_notes(snapshot, requirements)
     if unlisted := snapshot.fleet.unlisted_resources(requirements.requests):
@@ -92,7 +92,7 @@ def _notes(snapshot: ClusterSnapshot, sandbox: Sandbox) -> list[str]:
 
 def _ceiling_notes(snapshot: ClusterSnapshot, requirements: Requirements) -> list[str]:
     """Warn if the result depends on learned usage, and quote the operator on a Sandbox that waits at a ceiling."""
-    active = [ceiling for ceiling in CEILINGS if ceiling.percent(snapshot.parameters)]
+    active = active_ceilings(snapshot.parameters)
     if not any(ceiling.resource.is_learned(requirements.profile) for ceiling in active):
         return []
     warning = (

@@ -30,6 +30,7 @@ class NodeRow:
     allocatable: Resources
     allocatable_pods: int
     overcommit_percent: int
+    overcommitted_cpu_millicores: float
     reported: Resources | None
     used: Resources | None
     accounted: Resources
@@ -54,8 +55,8 @@ class NodeRow:
     @property
     def load_fraction(self) -> float:
         """The node's accounted CPU divided by its overcommitted CPU capacity, or 0 if the node has no CPU."""
-        cpu = self.overcommit_percent * self.allocatable.cpu_millicores
-        return 100 * self.accounted.cpu_millicores / cpu if cpu else 0.0
+        capacity = self.overcommitted_cpu_millicores
+        return self.accounted.cpu_millicores / capacity if capacity else 0.0
 
 
 def rows_of(snapshot: ClusterSnapshot, requirements: Requirements) -> list[NodeRow]:
@@ -103,6 +104,7 @@ def _row(snapshot: ClusterSnapshot, node: Node, result: float | Rejection | None
         allocatable=Resources(facts.allocatable.cpu_millicores, facts.allocatable.memory_bytes),
         allocatable_pods=facts.allocatable.pods,
         overcommit_percent=node.overcommit_percent(default_percent),
+        overcommitted_cpu_millicores=node.overcommitted_cpu(default_percent),
         reported=None if report is None else report.allocated,
         used=None if report is None else report.used,
         accounted=account.accounted(snapshot.parameters.mode, snapshot.now_s),

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from sandberth.cli.inspection.analysis.nodes import natural
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Rejection
-from sandberth.core.placement.ceilings import CEILINGS, Ceiling
+from sandberth.core.placement.ceilings import CEILINGS, Ceiling, check_new_pod
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.largernodes import memory_left, needs_larger_node
@@ -38,12 +38,13 @@ class Obstacle:
 
 
 def obstacles(
-    rejected: Mapping[Rejection, Sequence[Node]], requirements: Requirements, parameters: Parameters
+    rejected: Mapping[Rejection, Sequence[Node]], requirements: Requirements, parameters: Parameters, now_s: float
 ) -> list[Obstacle]:
     """Return the reasons why nodes cannot take a Sandbox, starting with the reason that excludes the most nodes."""
+    at_ceilings = {ceiling.rejection: partial(_ceiling, ceiling, now_s) for ceiling in CEILINGS}
     found = []
     for reason, nodes in rejected.items():
-        lack = _LACKS.get(reason, _no_lack)
+        lack = at_ceilings.get(reason) or _LACKS.get(reason, _no_lack)
         lacks = [(lack(node, requirements, parameters), natural(node.facts.name), node.facts.name) for node in nodes]
         lacks.sort(key=lambda each: (each[0].distance, each[1]))
         nearest, _, name = lacks[0]
@@ -94,7 +95,7 @@ def _no_lack(_node: Node, _requirements: Requirements, _parameters: Parameters) 
 
 def _overcommit(node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
     percent = node.overcommit_percent(parameters.overcommit_percent)
-    limit = percent * node.facts.allocatable.cpu_millicores // 100
+    limit = int(node.overcommitted_cpu(parameters.overcommit_percent))
     what = f"CPU at {percent} % overcommit"
     return _amount(node.account.held_cpu, requirements.nominal.cpu_millicores, limit, _CORES, what)
 
@@ -106,43 +107,42 @@ def _cpu(node: Node, requirements: Requirements, parameters: Parameters) -> Lack
 
 
 def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
-    account = node.account
     limit = node.facts.allocatable.memory_bytes
-    nominal = _amount(account.held_memory, requirements.nominal.memory_bytes, limit, _BYTES, "memory")
-    requested = _amount(
-        account.requested.memory, requirements.requests.memory_bytes, limit, _BYTES, "memory by requests"
-    )
-    return max(nominal, requested, key=lambda lack: lack.amount)
+    size = requirements.nominal.memory_bytes
+    request = requirements.requests.memory_bytes
+    reserved = node.account.reserved_memory(size, request)
+    if reserved == node.account.held_memory + size:
+        return _amount(reserved - size, size, limit, _BYTES, "memory")
+    return _amount(reserved - request, request, limit, _BYTES, "memory by requests")
 
 
-def _ceiling(ceiling: Ceiling, node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
+def _ceiling(ceiling: Ceiling, now_s: float, node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
     resource = ceiling.resource
     formats = _CORES if resource is CPU else _BYTES
     total = resource.amount(node.facts.allocatable)
-    reported_s = node.account.last_report.seen_at_s
-    used = node.usage.forecast(resource, reported_s).expected
-    own = node.fleet.usage.estimate(resource, requirements.profile).expected
-    if resource is MEMORY and needs_larger_node(node, requirements, parameters, reported_s):
-        return _smaller_than_expected(memory_left(node, reported_s), own)
-    limit = total * ceiling.percent(parameters) // 100
+    check = check_new_pod(resource, node, requirements, parameters, now_s)
+    if resource is MEMORY and needs_larger_node(node, requirements, parameters, now_s):
+        return _smaller_than_expected(memory_left(node, now_s), check.added)
     sandboxes = [pod for pod in node.usage.pods.values() if pod.is_sandbox]
     of_new = sum(resource.amount(pod.allocation.nominal) for pod in sandboxes if not pod.is_steady)
     verb = "reserved" if resource.is_reserved else "asked for"
 
     def text(formatted: Callable[[int], str]) -> str:
-        usage = f"would use {formatted(used)} of {resource.name}"
+        usage = f"would use {formatted(check.before)} of {resource.name}"
         if of_new:
             usage += f", with {formatted(of_new)} {verb} by new Sandboxes in their first minute"
-        return f"{usage}; its ceiling of {formatted(limit)} leaves no room for {formatted(own)} more"
+        return f"{usage}; its ceiling of {formatted(check.allowed)} leaves no room for {formatted(check.added)} more"
 
     rounded_text = text(lambda amount: formats.rounded(amount, total))
     awaited = "new Sandboxes to show their usage" if of_new else "the usage to fall"
+    if not node.usage.is_measured(now_s):
+        awaited = "the node to report its usage"
     remedy = ceiling_remedy(ceiling, parameters, awaited=awaited)
-    return Lack(used - limit, text(formats.exact), rounded_text=rounded_text, remedy=remedy)
+    return Lack(check.before - check.allowed, text(formats.exact), rounded_text=rounded_text, remedy=remedy)
 
 
 def ceiling_remedy(ceiling: Ceiling, parameters: Parameters, *, awaited: str) -> str:
-    change = "raise" if ceiling.percent(parameters) < 100 else "turn off"
+    change = "raise" if parameters.ceiling_percent(ceiling.resource) < 100 else "turn off"
     return f"wait for {awaited}, add a node, or {change} the flag {ceiling.flag}"
 
 
@@ -190,20 +190,19 @@ def _pods(node: Node, _requirements: Requirements, _parameters: Parameters) -> L
 
 def _sandboxes(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
     limit = node.settings.max_sandboxes or 0
-    count = node.account.sandboxes + node.account.warm
+    count = node.account.sandboxes_and_warm_pods
     kinds = ("warm Pod", "Sandboxes and warm Pods") if node.account.warm else ("Sandbox", "Sandboxes")
     return Lack(count - limit, f"has {counted(count, *kinds)}, its maxSandboxes is {limit}")
 
 
 def _starting(node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
-    limit = node.settings.max_starting or parameters.starting_cap or 0
+    limit = node.starting_cap(parameters) or 0
     starting = counted(node.account.starting, "starting Sandbox", "starting Sandboxes")
     return Lack(node.account.starting - limit, f"has {starting}, its limit is {limit}")
 
 
 def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
-    tolerations = requirements.constraints.tolerations
-    taints = [taint for taint in node.facts.hard_taints if not any(each.tolerates(taint) for each in tolerations)]
+    taints = requirements.constraints.untolerated_taints(node.facts)
     lasting = [taint for taint in taints if taint.is_lasting]
     if lasting:
         remedy = _REMEDIES[Rejection.TAINTED]
@@ -247,7 +246,6 @@ _LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
     Rejection.OVERCOMMIT: _overcommit,
     Rejection.CPU: _cpu,
     Rejection.MEMORY: _memory,
-    **{ceiling.rejection: partial(_ceiling, ceiling) for ceiling in CEILINGS},
     Rejection.EPHEMERAL_STORAGE: _storage,
     Rejection.EXTENDED: _extended,
     Rejection.PODS: _pods,

@@ -3,7 +3,7 @@
 from typing import Any
 
 from sandberth.control.sandboxes.placing.inputs import ClusterInputs, NewPodInputs
-from sandberth.control.scheduling.autoscalers import active_ceilings
+from sandberth.control.scheduling.autoscalers import ceilings_annotation
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.kube.podbuilding.building import build_pod, build_unplaced_pod
@@ -49,4 +49,4 @@ def unbound_pod(sandbox: Sandbox, new_pod: NewPodInputs, cluster: ClusterInputs)
     pod = pod_for_scheduler(sandbox, new_pod, cluster)
     if pod is None:
         return None
-    return as_unbound(pod, source_of(sandbox, new_pod.network), active_ceilings(cluster.parameters))
+    return as_unbound(pod, source_of(sandbox, new_pod.network), ceilings_annotation(cluster.parameters))
