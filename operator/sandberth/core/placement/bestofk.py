@@ -124,17 +124,25 @@ def _sample(candidates: Candidates, request: Request) -> list[Node]:
 
 
 def _sample_of_last_resorts(nodes: list[Node], k: int, request: Request) -> list[Node]:
-    # The first K would not do: a search through all nodes uses up a whole deck, so the next begins with the same ones.
+    """Return K of the nodes. The search finds more than K only if it has found nothing but last resorts."""
+    # Such a search goes through a whole deck, after which the next one begins with the same nodes. Taking the first K
+    # would compare those again and again, as in a cluster whose nodes are all busy.
     sample = request.rng.sample(nodes, k)
     if k == 1 or not request.parameters.projected_usage:
         return sample
-    # If all are busy, any further usage slows Sandboxes down, so the least busy one must not be missed.
+    # If all nodes are busy, a new Pod slows its neighbours down, and least so on the node with the most idle CPU. A
+    # random sample would usually miss that node, although the search has already seen it.
     least_busy = min(nodes, key=lambda node: expected_cpu_share(node, request))
     return sample if least_busy in sample else [*sample[1:], least_busy]
 
 
 def _best_nodes(nodes_by_rank: dict[_Rank, list[Node]], request: Request) -> list[Node]:
-    """If most nodes are busy, the few others take a burst only until they may become busy too."""
+    """Return the nodes of the best rank, and the busy ones too if a burst is about to overload the former.
+
+    Say nine of ten nodes with 16 CPUs are busy, and 100 Pods of 1 CPU arrive whose usage is not known yet. They do not
+    make the tenth node busy before it reports, so it would take all the 64 that fit. Instead, the busy nodes compete
+    again once it has 15, which would make it busy if they used their whole CPU.
+    """
     best_rank = min(nodes_by_rank)
     best = nodes_by_rank[best_rank]
     if len(nodes_by_rank) == 1:
@@ -183,7 +191,10 @@ def _with_newest_needed_node(sample: list[Node], candidates: Candidates, request
 
 
 def _remember_runner_up(scored: list[ScoredNode], request: Request) -> None:
-    """Let the deck sampler start its next sample with the second-best node. An offer does not use the deck."""
+    """Let the deck sampler compare the second-best node again in the next decision, as it is probably still good.
+
+    A choice within an offer does not draw from the deck, so it leaves the remembered node alone.
+    """
     uses_deck = request.parameters.sampler is Sampler.DECK and request.offer is None
     if uses_deck and len(scored) > 1:
         request.fleet.schedulable.remember(scored[1].node, sample_size=len(scored))

@@ -83,7 +83,9 @@ class Candidates:
                 break
             dealt.add(node)
             yield node
-        # Searching a whole deck is slow, and pointless if so few nodes are eligible that all of them get compared.
+        # A node was not eligible, so the cluster may be nearly full. If only 2 of 100 nodes have room, each decision
+        # would go through the whole deck and build a new one, which is slow. So first look for K + 1 eligible nodes
+        # without the deck. If there are fewer, all of them get compared, and their order does not matter.
         some = list(islice(self._drawn(), k + 1))
         if len(some) > k:
             yield from self._eligible(deck)

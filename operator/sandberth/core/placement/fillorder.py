@@ -1,8 +1,10 @@
 """A fill order holds nodes in the sequence in which they are filled, and tells how many of them a load needs.
 
-`spare` builds them, and the fleet keeps them for reuse. A load has four amounts, and one node may run out of memory
-first and another out of CPU. So rooms and loads are each converted to one number, a multiple of a typical load (the
-"unit"), which can be added up and compared.
+`spare.py` builds them, and the fleet keeps them for reuse. A node's "room" is what it can hold at the target load.
+
+One node may run out of memory first and another out of CPU, so adding up each resource would overstate what they hold
+together. Instead, each room is converted to one number, a multiple of a typical load (the "unit"). With a unit of 1 CPU
+and 8Gi, a room of 8 CPUs and 32Gi holds 4 units, so a load of 10 units needs three such nodes.
 """
 
 from bisect import bisect_left
@@ -37,9 +39,10 @@ class Load(NamedTuple):
 
 
 class FillOrder(Generic[N]):
-    """Holds nodes, each with its room below the target load, and the load that they must carry together.
+    """Tells how many of `nodes`, from the first, it takes to hold `load`. `rooms` has an entry for each of them.
 
-    Only the proportions of `unit` matter: they are the mix of CPU, memory and Pods that is expected to fill a node.
+    `unit` is the mix of CPU, memory and Pods that is expected to fill a node. Rooms and load are both divided by it, so
+    only its proportions matter.
     """
 
     def __init__(
@@ -64,12 +67,12 @@ class FillOrder(Generic[N]):
         return self._reuses_left <= 0 or now_s >= self._expires_s
 
     def count_placement(self, size: Load) -> None:
-        """Add a Sandbox to the load, so that a burst gets more nodes while the order is reused."""
+        """Add a Pod to the load, so that a burst gets more nodes while the order is reused."""
         self._load = self._load.plus(size)
         self._reuses_left -= 1
 
     def needed(self, size: Load, count: int) -> int:
-        """Return how many nodes, from the first, the load needs with `count` more Sandboxes of this size."""
+        """Return how many nodes, from the first, the load needs with `count` more Pods of this size."""
         load = self._load.plus(size, count)
         units = max(self._in_units(load)) - _ROUNDING_TOLERANCE
         sums = self._room_sums

@@ -23,7 +23,11 @@ class Guess:
 
 
 def _old_report(node: Node, request: Request) -> int:
-    """A node lacks nothing that all others lack too, as in a cluster whose reports never have usage."""
+    """Suspect a node whose report has expired, or less so one whose usage is late or missing.
+
+    Its load may have grown unseen. That makes it a worse choice only if another node has what it lacks. So in a cluster
+    whose reports never have usage, no node is suspected for that.
+    """
     now_s = request.now_s
     any_node_reports = now_s <= request.fleet.reports_count_until_s
     if any_node_reports and node.account.report_expired(now_s):
@@ -58,7 +62,7 @@ def filling_disk(node: Node, request: Request) -> int:
     if fullness <= 1:
         return 0
     if not needs.requests.ephemeral_storage_bytes and disks.are_in_use(name, needs.images, request.now_s):
-        return 0  # The Sandbox would add nothing.
+        return 0  # The Pod would add nothing.
     return SEVERE if fullness > MAX_OVERESTIMATE else MILD
 
 
@@ -81,5 +85,9 @@ def guesses_about(node: Node, request: Request) -> tuple[int, tuple[str, ...]]:
 
 
 def misfit(node: Node, request: Request) -> int:
-    """Return the severity of the guesses that justify using a spare node. A late report is no such reason."""
+    """Return the severity of the guesses that justify using a spare node: too small a node, or too full a disk.
+
+    A late report is left out. After a short outage, a spare node may be the first to report again. It would then get
+    the next Pods, and could not be removed until they end.
+    """
     return _small_node(node, request) + filling_disk(node, request)

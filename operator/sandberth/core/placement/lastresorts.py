@@ -43,7 +43,11 @@ def _soft_taint(node: Node, request: Request) -> str | None:
 
 
 def _busy_cpu(node: Node, request: Request) -> str | None:
-    """Unknown Sandboxes count as idle here, or a first burst of idle ones would spill past a target load."""
+    """Avoid a node whose CPU is nearly used up, going only by usage that was measured or learned from similar Pods.
+
+    The forecast's margin is left out. With it, 15 new Pods of 1 CPU and unknown usage would make a node of 16 CPUs
+    busy, even if they idle. The rest of their burst would go to spare nodes, although a target load of 75 % allows 48.
+    """
     if request.parameters.mode is AccountingMode.METRICS:
         return None
     if request.parameters.projected_usage:
@@ -59,7 +63,10 @@ def _busy_cpu(node: Node, request: Request) -> str | None:
 
 
 def expected_cpu_share(node: Node, request: Request) -> float:
-    """Return how busy a node will be if its unknown Sandboxes use their whole CPU."""
+    """Return the share of a node's CPU that will be in use, if new Pods of unknown usage use their whole CPU.
+
+    Unlike `_busy_cpu`, this includes the margin, so it rises with each Pod of a first burst.
+    """
     return node.usage.forecast(CPU, request.now_s).scored / node.facts.allocatable.cpu_millicores
 
 

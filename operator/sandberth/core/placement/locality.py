@@ -1,6 +1,6 @@
 """Decides which images are worth looking for on other nodes, and how much more load such a node may have.
 
-The extra load is measured in Sandboxes of the size that is being placed. It grows with the time that a pull would take.
+The extra load is measured in Pods of the size that is being placed. It grows with the time that a pull would take.
 """
 
 from collections.abc import Iterator
@@ -85,7 +85,9 @@ def _find_nodes(search: Search, best: ScoredNode, candidates: Candidates, reques
 
 def _wins(challenger: ScoredNode, scored: list[ScoredNode], search: Search, request: Request) -> bool:
     """Return whether the image is worth a node's extra load, compared with the best of `scored`."""
-    # Penalties give some nodes a lead too, and the two together must not concentrate a burst.
+    # A node may have the image and also be the only one with a fresh report. It could then get ahead of the others by
+    # their penalty plus the image's worth, and take too much of a burst. So the image counts for nothing once a suspect
+    # node scores as well in spite of its penalty, and only for half until then.
     if any(each.penalty and each.score <= challenger.load for each in scored):
         return False
     is_less_suspect = any(challenger.severity < each.severity for each in scored)

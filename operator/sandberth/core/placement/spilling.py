@@ -1,6 +1,9 @@
 """Under a target load, looks for another node if the chosen one seems too small or short of disk.
 
-The target counts neither limits nor images, so it would otherwise pack them onto a few nodes while others stand empty.
+Which nodes are needed depends on neither limits nor images. So a Pod with a memory limit of 21Gi would go to a needed
+node of 16Gi while a spare one of 32Gi stands empty, and many different images would fill the disks of a few nodes. A
+penalty cannot prevent that, because a spare node is never scored against a needed one.
+
 The node that is found is filled only up to the target, like any other.
 """
 
@@ -16,7 +19,7 @@ from sandberth.core.placement.spare import is_below_target
 
 
 def spill(scored: list[ScoredNode], candidates: Candidates, request: Request) -> list[ScoredNode]:
-    """Return a node that suits the Sandbox better than the best of `scored`, or else that list."""
+    """Return a node that suits the Pod better than the best of `scored`, or else that list."""
     if not scored or not scored[0].severity:
         return scored
     if not candidates.needed.has_spare or candidates.preferred_is_eligible:
@@ -26,7 +29,10 @@ def spill(scored: list[ScoredNode], candidates: Candidates, request: Request) ->
 
 
 def _better_than(chosen: Node, candidates: Candidates, request: Request) -> Node | None:
-    """Return the node with the lowest misfit: a needed one if possible, and otherwise the oldest."""
+    """Return the node with the lowest misfit that can replace `chosen`, or None if none has a lower one than that.
+
+    Among equals, a needed node wins, and then the oldest spare one, so that as many as possible stay empty.
+    """
     needed = candidates.needed
     lowest_misfit = misfit(chosen, request)
     search = (request.requirements, request.requirements.images, lowest_misfit)
