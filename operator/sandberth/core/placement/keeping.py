@@ -1,13 +1,15 @@
 """Keeps freed room for waiting Sandboxes, so that later ones do not overtake them without end.
 
-Two rules decide whether a Sandbox may take the node that was chosen for it:
+Say a Sandbox of 48Gi waits for a node that is full of Sandboxes of 16Gi. Each end frees 16Gi, and if a new small one
+took that every time, the large one would never start. So two rules decide whether a Sandbox (the "asker") may take the
+node that was chosen for it:
 
 1. A waiting Sandbox that is ahead of it and fits the node goes first, unless it has failed to take it for 30 s.
 2. One that is ahead and has waited for 20 s keeps the first node on which it would be overtaken, provided that it fits
    there once other Sandboxes have ended. Later Sandboxes may then use only the room that it does not need.
 
-Both hold for claims too, except that a claim need not wait for those who fit beside it. Warm Pods give way to any
-Sandbox, so both are judged as if there were none.
+Both rules also hold for a Sandbox that would claim a warm Pod, unless those ahead of it would still fit afterwards.
+Warm Pods are deleted when a Sandbox needs their room, so the rules count that room as free.
 
 If nothing ends on a kept node, its room would be wasted. So after a timeout the node is released, and is not kept
 again for the same Sandbox until something ends there. Each release doubles the timeout, so that it eventually
@@ -42,8 +44,8 @@ class Waiter(NamedTuple):
     excluded: frozenset[str]
     position: tuple[Any, ...]
     since_s: float
-    # Only the first of a group may keep a node. Otherwise, if nothing ends there, the next would keep it as soon as the
-    # first had timed out, and its room would stay unused for one timeout after another.
+    # False for all heads of a group but the first. Equal Sandboxes of several namespaces may wait for a node on which
+    # nothing ends. If each could keep it, they would do so in turn, and its room would stay unused all that time.
     may_keep: bool = True
     equals: int = 1  # How many waiting Sandboxes it stands for.
 
@@ -98,10 +100,11 @@ class KeptRoom:
     def review(
         self, waiters: Sequence[Waiter], parameters: Parameters, now_s: float, queued: Container[str] = ()
     ) -> None:
-        """Release the nodes of Sandboxes that are no longer `waiters` or cannot fit, and nodes where nothing ends.
+        """Release kept room if its Sandbox is not among `waiters`, can no longer fit there, or has timed out.
 
-        One that is still `queued`, but no longer a head, remembers how far its timeout has grown. Otherwise two
-        namespaces that take turns at the front of a group would each begin with the shortest timeout every time.
+        `waiters` are heads of their groups, and `queued` has the UIDs of all waiting Sandboxes. When two namespaces
+        take turns at the front of a group, a Sandbox stops being a head for a while. It loses its node, but remembers
+        how far its timeout has grown. Otherwise it would begin at 30 s each time, and never outlast a long job.
         """
         by_uid = {waiter.uid: waiter for waiter in waiters}
         self._by_uid = {uid: keeping for uid, keeping in self._by_uid.items() if uid in by_uid or uid in queued}
@@ -135,7 +138,8 @@ class KeptRoom:
 
         `waiters` must be sorted by position, and are read only as far as necessary.
         """
-        # A waiter fits only if it leaves room for those who keep the node, so this gains a copy with each of them.
+        # The node as it is, and a copy with each earlier waiter that keeps it. A waiter goes first only if it fits all
+        # of these. Otherwise the asker would wait for one that may not take the room itself.
         must_fit: list[Node] = []
         for waiter in waiters:
             if waiter.position >= asker.position:
@@ -150,7 +154,9 @@ class KeptRoom:
             if not waiter.may_keep or now_s - waiter.since_s < KEEP_AFTER_SECONDS:
                 continue
             if asker.requirements.warm and not self.has_node(waiter.uid):
-                continue  # A warm Pod overtakes nobody, so it must not start the timeout.
+                # A warm Pod gives way later, so it overtakes nobody. If a pool's refill started the timeout, that could
+                # run out just before the room is free, and a later Sandbox would then pass the waiter.
+                continue
             if not self._may_keep(waiter, node) or not _can_ever_fit(node, waiter, parameters, now_s):
                 continue
             node_with_waiter = _with_waiter(node, waiter, parameters)
@@ -203,7 +209,10 @@ class KeptRoom:
 
 
 def _working(node: Node) -> frozenset[str]:
-    """Return the keys of the allocations whose end frees room. That of a warm Pod also goes when it is claimed."""
+    """Return the keys of the allocations whose end a waiter can hope for, which are all but those of warm Pods.
+
+    A claim gives a warm Pod a new key. That would look like an end and postpone the timeout, although it frees nothing.
+    """
     return frozenset(key for key, each in node.account.allocations.items() if not each.warm)
 
 
