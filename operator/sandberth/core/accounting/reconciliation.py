@@ -94,7 +94,10 @@ class Reconciliation:
         self._expire_tombstones()
 
     def expire_report(self) -> None:
-        """Stop counting what the last report lists, as no further one may come to withdraw it."""
+        """Stop counting the sandboxes that are known only from the last report, because that has expired.
+
+        Normally a later report removes them. If the reporter stays down, a zombie would count as load for ever.
+        """
         self._listed = {}
         self.reported_only = {}
         self.reported_only_size = ZERO
@@ -105,7 +108,11 @@ class Reconciliation:
         self.tombstones.pop(attempt_id, None)
 
     def reservation_released(self, attempt_id: str) -> None:
-        """Count an attempt by the report again, if that lists it. A former leader may have created its Pod."""
+        """Count an attempt as reported only again, if its create was rejected but the last report lists its ID.
+
+        A Pod that was force-deleted under a former leader may still run, and a new attempt may reuse its ID. The
+        reservation then counted in its place, so releasing that would make the running sandbox vanish from the load.
+        """
         size = self._listed.get(attempt_id)
         if size is not None and attempt_id not in self.reported_only:
             self.reported_only[attempt_id] = size

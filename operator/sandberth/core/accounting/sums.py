@@ -44,7 +44,11 @@ class RequestSums:
 
 @dataclass(slots=True)
 class ScoreSums:
-    """Adds up the score's two corrections to a node's load: it subtracts idle warm Pods, and adds padding."""
+    """Adds up the two amounts by which the score corrects a node's accounted load.
+
+    Warm Pods are subtracted, because they idle and give way to Sandboxes. Padding is added for tiny Sandboxes, such as
+    90m for one of 10m. Without it they would hardly change a node's score, and a burst of them would not spread.
+    """
 
     warm_cpu: int = 0
     warm_memory: int = 0
