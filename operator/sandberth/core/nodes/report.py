@@ -54,7 +54,11 @@ class Report:
 
     @property
     def usage_expires_after_seconds(self) -> float:
-        """Return how long the reported usage counts after the report was first seen."""
+        """Return how long the reported usage is fresh, from when the report was first seen.
+
+        After that its node may get a penalty, but the usage still counts until it is ten minutes old. See
+        `MEASUREMENT_TTL_SECONDS` in `core/usage/node.py`.
+        """
         return USAGE_EXPIRES_AFTER_INTERVALS * self._interval_seconds
 
     @property
