@@ -21,16 +21,24 @@ class ClusterUsage:
         self._pods: dict[Allocation, PodUsage] = {}  # Also those whose Node is unknown.
 
     def estimate(self, resource: Resource, profile: Profile) -> Estimate:
-        """Return what one such Sandbox will use once it works."""
+        """Return what one such Pod will use once it works."""
         return self.learned[resource].estimate(profile)
 
     def count_placement(self, profile: Profile) -> None:
-        """Record that a Sandbox has got a node or a warm Pod, and so will put its estimate to the test."""
+        """Record that a Sandbox has got a node or a warm Pod, so its samples will soon test its estimate.
+
+        One Sandbox may cross a ceiling for such a test (`is_untested` in `history.py`). Without this record, all
+        similar ones could follow it before its first sample.
+        """
         for learned in self.learned.values():
             learned.count_placement(profile)
 
     def undo_placement(self, reserved: Allocation) -> None:
-        """Record that a reservation gets no Pod, and so tests no estimate."""
+        """Record that a reservation gets no Pod, and so tests no estimate.
+
+        Otherwise a create that a full quota rejects would use up the test, and the Sandbox could wait five minutes
+        longer than the quota demands.
+        """
         pod = self._pods.get(reserved)
         if pod is None or pod.warm:
             return
@@ -106,6 +114,7 @@ class ClusterUsage:
             pod.stage = Stage.STEADY
 
     def hand_over(self, warm: PodUsage, claimed: Allocation) -> None:
+        """Carry a warm Pod's measured usage over to the allocation that it has got by being claimed."""
         if (pod := self._pods.get(claimed)) is not None:
             with self._changing(pod):
                 pod.inherit(warm)

@@ -6,16 +6,20 @@ from typing import NamedTuple
 class Forecast(NamedTuple):
     """Says what a node will use of one resource. The parts do not overlap."""
 
-    background: int  # Everything but the Pods that we placed.
-    measured: int  # What those Pods last used, without the ones that have ended since.
-    growth_of_new_pods: int  # What it takes to bring them up to the usage of similar ones.
-    margin: int  # The less is known of a Pod, the closer to its whole CPU it counts. Memory needs no margin.
-    growth_of_warm_pods: int = 0  # Only while they are new themselves, and with their margin.
-    assumed_background: int = 0  # It brings a node without a measurement up to the others' mean background.
+    background: int  # Everything but our Pods.
+    measured: int  # What our Pods last used, without the ones that have ended since.
+    growth_of_new_pods: int  # A new Pod that uses 100m adds 300m here if similar ones use 400m.
+    margin: int  # A new Pod of 1 CPU counts in full while no similar one is known. Memory has no margin.
+    growth_of_warm_pods: int = 0  # Growth and margin of warm Pods that are new, such as servers that still load.
+    assumed_background: int = 0  # What a node without a measurement lacks of the measured nodes' mean background.
 
     @property
     def learned(self) -> int:
-        """The total that assumes nothing unknown. It can make a node a last resort."""
+        """The total that can make a node a last resort.
+
+        It has no margin, or a first burst of idle Sandboxes would make the needed nodes look busy, and spill onto
+        those that a target load keeps spare.
+        """
         return self.background + self.measured + self.growth_of_new_pods
 
     @property
@@ -27,7 +31,9 @@ class Forecast(NamedTuple):
     def scored(self) -> int:
         """The total by which nodes are compared.
 
-        Warm Pods do not grow here, because a burst of claims spreads only if each makes its node look fuller. And
-        without an assumed background, a node that lacks a measurement would seem the emptiest, and draw a burst.
+        It leaves out the growth of warm Pods. If that counted already, a claim would not make its node look fuller,
+        and a burst of claims would not spread.
+
+        It includes the assumed background, or a node without a measurement would seem the emptiest, and draw a burst.
         """
         return self.learned + self.margin + self.assumed_background

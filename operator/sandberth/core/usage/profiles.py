@@ -1,4 +1,4 @@
-"""Defines the resources whose usage is estimated, and which Sandboxes count as similar."""
+"""Defines the resources whose usage is estimated, and which Pods count as similar."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -24,11 +24,17 @@ class Resource:
     is_reserved: bool  # Then a Pod whose usage is not known yet counts with at least its size.
 
     def is_learned(self, profile: "Profile") -> bool:
-        """Return whether a Sandbox can be expected to use anything but its size."""
+        """Return whether a Pod can be expected to use anything but its size.
+
+        One that reserves 1Gi with a limit of 1Gi is always expected to use 1Gi, whatever similar ones have used.
+        """
         return not self.is_reserved or self.limit(profile) > self.amount(profile)
 
     def is_capped(self, profile: "Profile") -> bool:
-        """Return whether learned usage stays within `limit`. For a plain Pod's CPU, that is only its size."""
+        """Return whether learned usage is cut off at `limit`, so that one absurd sample has no lasting effect.
+
+        A plain Pod's CPU is not, because its profile holds only its size. One that requests 1 CPU may really use 5.
+        """
         return self.is_reserved or not profile.is_plain
 
 
@@ -60,10 +66,10 @@ class SizeClass(NamedTuple):
 
 
 class Profile(NamedTuple):
-    """Holds what is known of a Sandbox before it runs. Those of one namespace and size class are similar."""
+    """Holds what is known of a Pod before it runs. Those of one namespace and size class are similar."""
 
     namespace: str
-    cpu_millicores: int  # What it may use, which for a template can exceed its nominal size.
+    cpu_millicores: int  # Its size, or the CPU limit of a Sandbox's template if that is higher.
     memory_bytes: int
     memory_limit_bytes: int
     is_plain: bool = False  # Plain Pods are similar only to each other.
