@@ -160,7 +160,7 @@ spec:
                       cpu: {description: CPUs as a quantity., type: string, maxLength: 64}
                       memory: {description: Bytes of memory as a quantity., type: string, maxLength: 64}
                   accounted:
-                    description: Resources that placement accounts for on the node, according to the accounting mode.
+                    description: Resources on the node according to the accounting mode, including warm Pods. The score reads the CPU, but not the memory.
                     type: object
                     required: [cpu, memory]
                     properties:

@@ -155,7 +155,7 @@ def _node_scores(request: ExtenderRequest, recommended: str, healthy: Collection
     if not preferences(request.spec):
         return {recommended: MAX_SCORE}
     # If starts fail on some nodes, all others get the largest lead that leaves room for the tie-break. That is 90 of
-    # kube-scheduler's points, and a preference gives up to 200, so a Pod that clearly prefers a failing node goes there.
+    # kube-scheduler's points. A preference gives up to 200, so a Pod that clearly prefers a failing node goes there.
     has_failing_nodes = len(healthy) < len(request.node_names)
     base_score = MAX_SCORE - _TIE_BREAK_SCORE if has_failing_nodes else 0
     scores = dict.fromkeys(healthy, base_score)

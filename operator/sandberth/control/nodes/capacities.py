@@ -192,7 +192,7 @@ def _corrected_capacity(node: Node, capacity: NodeCapacity) -> Amounts | None:
 
 
 def view_of(node: Node, mode: AccountingMode, now_s: float) -> NodeCapacityView:
-    """Return a node's `status.view`: the CPU and memory that placement counts, and the number of Sandboxes."""
+    """Return a node's `status.view`: its accounted CPU and memory, and the number of Sandboxes."""
     account = node.account
     health = node.health
     accounted = account.accounted(mode, now_s)

@@ -1,8 +1,11 @@
 """Scores a node by its load (`load.py`) plus a penalty. The lowest score wins.
 
-A node with a penalty counts as if it held some more Sandboxes. Their number is in proportion to the share of the
-compared nodes against which less is guessed. So a single suspect node is spared, a guess about nearly all nodes does
-nearly nothing, and no number of guesses adds up to more than the maximum.
+A node that is suspect (`guesses.py`) counts as if it held up to 21 more Pods like the new one. That number is
+multiplied by the share of the compared nodes that are less suspect. Of three nodes, a single suspect one counts with 14
+more, two equally suspect ones with 7 each, and three with none.
+
+So one silent node is avoided. But after an outage, when nearly all nodes are suspect, the first to report again does
+not get a whole burst.
 """
 
 from bisect import bisect_left
@@ -15,7 +18,8 @@ from sandberth.core.placement.guesses import guesses_about
 from sandberth.core.placement.load import Terms, terms_of
 from sandberth.core.placement.request import Request
 
-# With K=3, a single suspect node gets two thirds of this, which spares it in a burst of ten Sandboxes for each node.
+# With K=3, a single suspect node counts with 14 more Pods. So if 100 arrive at ten equal nodes of which one is silent,
+# the other nine take them all, at about 11 each. On small nodes, the share of a node is the tighter limit.
 MAX_PENALTY_SANDBOXES = 21
 MAX_PENALTY_SHARE_OF_A_NODE = 1 / 5
 _SCORE = attrgetter("score")

@@ -1,10 +1,11 @@
 """Divides the nodes that a Sandbox could use into needed and spare ones, so that an autoscaler can remove the spare.
 
-The needed nodes are the oldest ones that can carry the load at the target. Age is the order because all processes agree
-on it without talking to each other, and because a new node then never displaces one that is in use.
+Spreading by load alone leaves a few Pods on every node, so that none ever becomes empty. With a target load, Pods go to
+the needed nodes, which are the oldest ones that can carry the load at the target. Age is the order because all
+processes agree on it without talking to each other, and because a new node then never displaces one that is in use.
 
-The load is what Sandberth has placed on any of these nodes. Other Pods, such as those of DaemonSets, would not move
-with it. So they only take room from their own node, and a spare node's Pods do not make another node needed.
+The load is what Sandberth has placed on needed and spare nodes alike, because the needed ones must take over all of it.
+Other Pods, such as those of DaemonSets, would not move there. So they only reduce the room of their own node.
 """
 
 from collections.abc import Hashable, Iterable, Iterator
@@ -184,7 +185,8 @@ def _room(node: Node, parameters: Parameters) -> Load:
         target * allocatable.memory_bytes - others.memory,
         pods,
     )
-    # A failing node keeps its place in line, so that it still gets its tries.
+    # A node on which starts fail has no room, so a further node is needed instead. But it keeps its place in the order.
+    # At the end it would be spare, and never get the occasional Pod that shows whether it has recovered.
     if node.health.is_failing or min(room) <= 0:
         return _NO_ROOM
     return room

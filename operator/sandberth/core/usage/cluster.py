@@ -6,7 +6,7 @@ from math import inf
 from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.allocation import Allocation
 from sandberth.core.nodes.report import Report
-from sandberth.core.usage.history import Estimate, LearnedUsage
+from sandberth.core.usage.history import Estimate, UsageHistories
 from sandberth.core.usage.node import NodeUsage
 from sandberth.core.usage.pod import PodUsage, Stage
 from sandberth.core.usage.profiles import RESOURCES, Profile, Resource
@@ -14,7 +14,7 @@ from sandberth.core.usage.profiles import RESOURCES, Profile, Resource
 
 class ClusterUsage:
     def __init__(self) -> None:
-        self.learned = {resource: LearnedUsage(resource) for resource in RESOURCES}
+        self.histories = {resource: UsageHistories(resource) for resource in RESOURCES}
         self.measured_nodes: set[str] = set()  # Their UIDs.
         self.fresh_until_s = -inf  # After this time no node has a fresh measurement.
         self._nodes: dict[str, NodeUsage] = {}  # By name.
@@ -22,7 +22,7 @@ class ClusterUsage:
 
     def estimate(self, resource: Resource, profile: Profile) -> Estimate:
         """Return what one such Pod will use once it works."""
-        return self.learned[resource].estimate(profile)
+        return self.histories[resource].estimate(profile)
 
     def count_placement(self, profile: Profile) -> None:
         """Record that a Sandbox has got a node or a warm Pod, so its samples will soon test its estimate.
@@ -30,8 +30,8 @@ class ClusterUsage:
         One Sandbox may cross a ceiling for such a test (`is_untested` in `history.py`). Without this record, all
         similar ones could follow it before its first sample.
         """
-        for learned in self.learned.values():
-            learned.count_placement(profile)
+        for histories in self.histories.values():
+            histories.count_placement(profile)
 
     def undo_placement(self, reserved: Allocation) -> None:
         """Record that a reservation gets no Pod, and so tests no estimate.
@@ -42,8 +42,8 @@ class ClusterUsage:
         pod = self._pods.get(reserved)
         if pod is None or pod.warm:
             return
-        for learned in self.learned.values():
-            learned.undo_placement(pod.profile)
+        for histories in self.histories.values():
+            histories.undo_placement(pod.profile)
 
     def of_pod(self, allocation: Allocation) -> PodUsage | None:
         """Return a Pod's usage, even if the Pod is only planned, or None if it is part of the background."""
@@ -54,7 +54,7 @@ class ClusterUsage:
     # --- nodes and their reports ---
 
     def add_node(self, account: Account) -> NodeUsage:
-        node = NodeUsage(account, self.learned)
+        node = NodeUsage(account, self.histories)
         self._nodes[account.node_name] = node
         for allocation in account.allocations.values():
             if allocation in self._pods:
@@ -63,8 +63,8 @@ class ClusterUsage:
 
     def forget_node(self, account: Account) -> None:
         del self._nodes[account.node_name]
-        for learned in self.learned.values():
-            learned.forget_node(account.node_uid)
+        for histories in self.histories.values():
+            histories.forget_node(account.node_uid)
         self.measured_nodes.discard(account.node_uid)
         if not self.measured_nodes:
             self.fresh_until_s = -inf

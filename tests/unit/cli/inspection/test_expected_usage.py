@@ -43,9 +43,9 @@ LEARNED = "it is expected to use about 6Gi (learned from 3 similar Sandboxes)"
 
 def teach(fleet, resource, used, count, requirements=BURSTING):
     """Show the usage of one young Sandbox and of `count` settled ones."""
-    learned = fleet.usage.learned[resource]
-    learned.begin_measurement("teacher", 0.0, NOW_S)
-    history = learned.open_history(requirements.profile)
+    histories = fleet.usage.histories[resource]
+    histories.begin_measurement("teacher", 0.0, NOW_S)
+    history = histories.open_history(requirements.profile)
     limit = resource.limit(requirements.profile)
     history.add_new(used, limit, NOW_S, earlier_peak=None)
     for number in range(count):

@@ -13,7 +13,7 @@ from sandberth.control.sandboxes.waiting import queues
 from sandberth.control.sandboxes.waiting.order import group_key
 from sandberth.core.placement.keeping import Need, Waiter
 from sandberth.core.placement.keys import NamespaceKeys
-from sandberth.core.usage.history import Estimate, LearnedUsage
+from sandberth.core.usage.history import Estimate, UsageHistories
 from sandberth.kube.api.paths import node_path
 from tests.support.builders import some_requirements
 from tests.support.seeds import FIRST_SEED
@@ -108,7 +108,7 @@ async def test_message_stays_while_the_estimate_swings_across_a_step_of_its_roun
         messages = set()
 
         for millicores in (1480, 1520, 1480):
-            with mock.patch.object(LearnedUsage, "estimate", return_value=Estimate(millicores, millicores)):
+            with mock.patch.object(UsageHistories, "estimate", return_value=Estimate(millicores, millicores)):
                 await asyncio.sleep(20)
             messages.add(cluster.message_of("team", "box"))
 
