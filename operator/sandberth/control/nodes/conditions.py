@@ -58,7 +58,7 @@ def _why_closed(node: Node) -> tuple[SchedulableReason, str]:
 
 def _why_full(node: Node, overcommit_percent: int) -> str:
     account = node.account
-    if node.has_max_sandboxes:
+    if node.has_max_sandboxes():
         return f"it has reached spec.maxSandboxes of its NodeCapacity, which is {node.settings.max_sandboxes}"
     if account.warm:
         return ""  # Warm Pods can be claimed or preempted.

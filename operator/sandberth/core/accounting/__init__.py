@@ -9,7 +9,7 @@ reservation   Holds that capacity from the choice of a node until the request to
 account       One node's allocations, their sums, and its last report. The ledger holds all accounts.
 held          The total size of a node's allocations. Whether a Pod fits depends on this, and never on a report.
 accounted     A node's load for the score. The accounting mode says how it is derived from the report and the ledger.
-delta         The size of the Pods that we created since a node's last report, minus those that have ended.
+delta         The size of the Pods that we created since a node's last report, minus those deleted or ended since.
 tombstone     A note in a node's account that an attempt's Pod has ended. A report that was taken before the end may
               arrive after it, and would otherwise make the Pod count again.
 zombie        A sandbox that reports keep listing although its Pod is gone, as after a forced deletion. It is load.

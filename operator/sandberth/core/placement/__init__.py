@@ -9,6 +9,7 @@ eligible      A node that matches a Pod's constraints and has room for it.
 K             How many eligible nodes a decision compares. They are its sample, which is not a sample of usage.
 deck          A sampler that draws nodes like cards, so that each gets its turn in proportion to its size.
 offer         The only nodes that a decision may choose from: those with a warm Pod, or those that kube-scheduler names.
+              It is unrelated to the glossary's offer, which retries a waiting Sandbox.
 last resort   An eligible node that is used only if no better one is found, whatever its score.
 busy          A node is busy, and so a last resort, if 90 % of its CPU is in use, or the Pod would take it over 100 %.
 guess         A reason to suspect that a node is worse than its load shows, such as an old report. Each has a severity.

@@ -124,8 +124,8 @@ def _sample(candidates: Candidates, request: Request) -> list[Node]:
 
 
 def _sample_of_last_resorts(nodes: list[Node], k: int, request: Request) -> list[Node]:
-    """Return K of the nodes. The search finds more than K only if it has found nothing but last resorts."""
-    # Such a search goes through a whole deck, after which the next one begins with the same nodes. Taking the first K
+    """Return K of the nodes. There are more than K only if some or all of them are last resorts."""
+    # Their search may use up a whole deck, after which the next one begins with the same nodes. Taking the first K
     # would compare those again and again, as in a cluster whose nodes are all busy.
     sample = request.rng.sample(nodes, k)
     if k == 1 or not request.parameters.projected_usage:
@@ -137,7 +137,7 @@ def _sample_of_last_resorts(nodes: list[Node], k: int, request: Request) -> list
 
 
 def _best_nodes(nodes_by_rank: dict[_Rank, list[Node]], request: Request) -> list[Node]:
-    """Return the nodes of the best rank, and the busy ones too if a burst is about to overload the former.
+    """Return the nodes of the best rank, and the busy ones too if they are more and a burst may overload the former.
 
     Say nine of ten nodes with 16 CPUs are busy, and 100 Pods of 1 CPU arrive whose usage is not known yet. They do not
     make the tenth node busy before it reports, so it would take all the 64 that fit. Instead, the busy nodes compete

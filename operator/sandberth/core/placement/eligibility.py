@@ -50,7 +50,7 @@ def _lack_of_room(node: Node, requirements: Requirements, parameters: Parameters
 
 
 def _why_full(node: Node, requirements: Requirements, parameters: Parameters) -> Rejection | None:
-    if node.has_max_sandboxes_with_warm_pods:
+    if node.has_max_sandboxes_with_warm_pods():
         return Rejection.MAX_SANDBOXES
     return shortage(node, requirements, node.overcommit_percent(parameters.overcommit_percent))
 
@@ -94,7 +94,7 @@ def can_ever_fit(
 
 def admits_claim(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
     """Return whether a Sandbox may take a warm Pod on a node, whose limits may have been lowered since the Pod came."""
-    if not admits(node, requirements) or node.has_max_sandboxes:
+    if not admits(node, requirements) or node.has_max_sandboxes():
         return False
     account = node.account
     cpu_without_warm_pods = account.held_cpu - account.score.warm_cpu

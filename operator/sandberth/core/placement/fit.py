@@ -81,12 +81,14 @@ def shortage(node: Node, requirements: Requirements, overcommit_percent: int) ->
     allocatable = node.facts.allocatable
     nominal = requirements.nominal
     requests = requirements.requests
-    # This repeats `Node.overcommitted_cpu` without a call, because it runs for each node that a decision checks.
+    # This repeats `Node.overcommitted_cpu` and `Account.reserved_memory`, because in a full cluster each decision
+    # checks all nodes, and the calls would slow that down. A property test holds the copies together.
     if (account.held_cpu + nominal.cpu_millicores) * 100 > overcommit_percent * allocatable.cpu_millicores:
         return Rejection.OVERCOMMIT
     if account.requested.cpu + requirements.cpu_request_at(overcommit_percent) > allocatable.cpu_millicores:
         return Rejection.CPU
-    if account.reserved_memory(nominal.memory_bytes, requests.memory_bytes) > allocatable.memory_bytes:
+    memory = max(account.held_memory + nominal.memory_bytes, account.requested.memory + requests.memory_bytes)
+    if memory > allocatable.memory_bytes:
         return Rejection.MEMORY
     if len(account.allocations) + 1 > allocatable.pods:
         return Rejection.PODS

@@ -19,7 +19,7 @@ from sandberth.core.placement.load import Terms, terms_of
 from sandberth.core.placement.request import Request
 
 # With K=3, a single suspect node counts with 14 more Pods. So if 100 arrive at ten equal nodes of which one is silent,
-# the other nine take them all, at about 11 each. On small nodes, the share of a node is the tighter limit.
+# the other nine take them all, at about 11 each. If a node holds fewer than 105, the share is the tighter limit.
 MAX_PENALTY_SANDBOXES = 21
 MAX_PENALTY_SHARE_OF_A_NODE = 1 / 5
 _SCORE = attrgetter("score")

@@ -20,7 +20,9 @@ class Breakdown(NamedTuple):
     background: int = 0
     samples: Mapping[str, int] = MappingProxyType({})  # The usage of each Pod, by the key of its allocation.
     inflation: float = 1.0  # Above 1 if the reported samples added up to more than the total, by this factor.
-    beside_sandboxes: int = 0  # The background and the warm Pods, without what unmeasured Sandboxes may add.
+    # What the background and the warm Pods use. A Sandbox without a first sample hides in the background, so this is a
+    # guess within `_range_beside_sandboxes`.
+    beside_sandboxes: int = 0
     is_from_total: bool = False  # The report had no samples, so they are estimated.
 
 

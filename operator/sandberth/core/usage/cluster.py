@@ -36,8 +36,8 @@ class ClusterUsage:
     def undo_placement(self, reserved: Allocation) -> None:
         """Record that a reservation gets no Pod, and so tests no estimate.
 
-        Otherwise a create that a full quota rejects would use up the test, and the Sandbox could wait five minutes
-        longer than the quota demands.
+        Only one Sandbox in five minutes may cross a ceiling to test an estimate. If a ResourceQuota rejects its Pod,
+        nothing was tested, so the next try need not wait that long.
         """
         pod = self._pods.get(reserved)
         if pod is None or pod.warm:

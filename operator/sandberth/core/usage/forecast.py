@@ -11,14 +11,16 @@ class Forecast(NamedTuple):
     growth_of_new_pods: int  # A new Pod that uses 100m adds 300m here if similar ones use 400m.
     margin: int  # A new Pod of 1 CPU counts in full while no similar one is known. Memory has no margin.
     growth_of_warm_pods: int = 0  # Growth and margin of warm Pods that are new, such as servers that still load.
-    assumed_background: int = 0  # What a node without a measurement lacks of the measured nodes' mean background.
+    # Only without a measurement: the mean background of measured nodes, minus what other Pods request here.
+    assumed_background: int = 0
 
     @property
     def learned(self) -> int:
         """The total that can make a node a last resort.
 
-        It has no margin, or a first burst of idle Sandboxes would make the needed nodes look busy, and spill onto
-        those that a target load keeps spare.
+        It has no margin. With a target load, placement fills the oldest nodes so that the others can become empty. If
+        unknown Sandboxes counted in full, a first burst of idle ones would make the oldest look busy, and spill onto
+        the others.
         """
         return self.background + self.measured + self.growth_of_new_pods
 

@@ -69,7 +69,7 @@ class Profile(NamedTuple):
     """Holds what is known of a Pod before it runs. Those of one namespace and size class are similar."""
 
     namespace: str
-    cpu_millicores: int  # Its size, or the CPU limit of a Sandbox's template if that is higher.
+    cpu_millicores: int  # Its size, but at least a Sandbox's CPU limit, or 100m for a plain Pod.
     memory_bytes: int
     memory_limit_bytes: int
     is_plain: bool = False  # Plain Pods are similar only to each other.

@@ -42,8 +42,8 @@ def shares_of_plain_pods(
     running = [each for each in plain if not each.allocation.starting]
     sizes = {each.key: resource.amount(each.profile) for each in running[:seen]}
     if resource.is_reserved and report.sandboxes and resource.samples(report) is None:
-        # The Sandboxes' shares are only guessed, so the rest may well be theirs too. If an idle plain Pod got it, its
-        # end would seem to free memory that is still in use.
+        # This report lists Sandboxes but has no memory samples, so what is left after their guessed shares may be
+        # theirs too. If an idle plain Pod got it, its end would seem to free memory that is still in use.
         rest = 0
     return _divide(rest, sizes, resource.amount(account.others.size), plain, resource)
 

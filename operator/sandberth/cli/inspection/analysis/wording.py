@@ -15,7 +15,7 @@ _REASONS: Mapping[str, type[Reason]] = {
 # With these reasons a Sandbox waits even if a node has room. Each text completes "no node can take it until".
 BLOCKED_UNTIL: Mapping[str, str] = {
     PlacedReason.QUOTA_EXCEEDED: "its namespace has enough free quota",
-    PlacedReason.REFUSED_BY_POLICY: "the API server admits its Pod",
+    PlacedReason.REFUSED_BY_POLICY: "the API server accepts the request for its Pod",
     PlacedReason.INVALID_POD: "its Pod is valid",
     PlacedReason.POD_NAME_TAKEN: "the other Pod with its name is gone",
     PlacedReason.CREATE_UNANSWERED: "the API server answers the request for its Pod",

@@ -1,4 +1,4 @@
-"""Holds the copies of R x allocatable CPU, which exist for speed or for their rounding, to the one in `Node`."""
+"""Holds the copies of rules, which exist for speed or for their rounding, to their owners `Node` and `Account`."""
 
 from random import Random
 
@@ -12,7 +12,18 @@ from sandberth.core.placement.fit import shortage
 from sandberth.core.placement.load import terms_of
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.request import Request
-from tests.support.builders import NOW_S, a_fleet, a_node, an_allocatable, settings_of, some_requirements
+from sandberth.core.resources import Requests
+from tests.support.builders import (
+    GIB,
+    NOW_S,
+    a_fleet,
+    a_node,
+    a_size,
+    an_allocatable,
+    hold,
+    settings_of,
+    some_requirements,
+)
 
 PERCENTS = st.integers(100, 2_000)
 
@@ -46,3 +57,14 @@ def test_target_load_is_a_share_of_the_overcommitted_cpu(node, percent, target):
     room = spare._room(node, Parameters(overcommit_percent=percent, target_load_percent=target))
 
     assert room.nominal_cpu == pytest.approx(target / 100 * node.overcommitted_cpu(percent))
+
+
+@given(*[st.integers(0, 32).map(lambda gib: gib * GIB)] * 4)
+def test_fit_check_rejects_exactly_the_pods_whose_reserved_memory_does_not_fit(held, requested, size, request_bytes):
+    fleet = a_fleet(a_node("a"))
+    node = fleet.by_name("a")
+    hold(fleet, "a", pod_uid="other", nominal=a_size(100, held), requests=Requests(100, requested))
+
+    why = shortage(node, some_requirements(100, size, requests=Requests(100, request_bytes)), 400)
+
+    assert (why is Rejection.MEMORY) == (node.account.reserved_memory(size, request_bytes) > 32 * GIB)
