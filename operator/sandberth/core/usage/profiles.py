@@ -28,14 +28,19 @@ class Resource:
 
         One that reserves 1Gi with a limit of 1Gi is always expected to use 1Gi, whatever similar ones have used.
         """
-        return not self.is_reserved or self.limit(profile) > self.amount(profile)
+        if not self.is_reserved or profile.is_memory_unlimited:
+            return True
+        return self.limit(profile) > self.amount(profile)
 
     def is_capped(self, profile: "Profile") -> bool:
         """Return whether learned usage is cut off at `limit`, so that one absurd sample has no lasting effect.
 
         A plain Pod's CPU is not, because its profile holds only its size. One that requests 1 CPU may really use 5.
+        The same holds for the memory of a Pod that is marked as having no limit.
         """
-        return self.is_reserved or not profile.is_plain
+        if self.is_reserved:
+            return not profile.is_memory_unlimited
+        return not profile.is_plain
 
 
 CPU = Resource(
@@ -63,6 +68,8 @@ class SizeClass(NamedTuple):
     cpu: int
     memory: int
     memory_limit: int
+    # A Pod that requests 512Mi and has no limit may use 30Gi. One that is limited to 512Mi must not learn from that.
+    is_memory_unlimited: bool = False
 
 
 class Profile(NamedTuple):
@@ -73,11 +80,14 @@ class Profile(NamedTuple):
     memory_bytes: int
     memory_limit_bytes: int
     is_plain: bool = False  # Plain Pods are similar only to each other.
+    is_memory_unlimited: bool = False
 
     @property
     def size_class(self) -> SizeClass:
-        amounts = (self.cpu_millicores, self.memory_bytes, self.memory_limit_bytes)
-        return SizeClass(*map(_nearest_exponent, amounts))
+        cpu = _nearest_exponent(self.cpu_millicores)
+        memory = _nearest_exponent(self.memory_bytes)
+        memory_limit = _nearest_exponent(self.memory_limit_bytes)
+        return SizeClass(cpu, memory, memory_limit, self.is_memory_unlimited)
 
 
 def profile_of(namespace: str, nominal: Resources, requests: Requests, *, is_plain: bool) -> Profile:
@@ -86,7 +96,7 @@ def profile_of(namespace: str, nominal: Resources, requests: Requests, *, is_pla
     cpu = max(nominal.cpu_millicores, min_cpu)
     memory = max(nominal.memory_bytes, requests.memory_bytes)
     memory_limit = max(memory, requests.memory_bytes + requests.memory_burst_bytes)
-    return Profile(namespace, cpu, memory, memory_limit, is_plain)
+    return Profile(namespace, cpu, memory, memory_limit, is_plain, requests.is_memory_unlimited)
 
 
 def _nearest_exponent(amount: int) -> int:

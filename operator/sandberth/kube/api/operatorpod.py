@@ -68,11 +68,11 @@ def setting_of(pod_spec: Object, option: str, variable: str) -> str:
         words = [*(container.get("command") or ()), *(container.get("args") or ())]
         if "operator" in words or "scores" in words:
             variables = {each["name"]: each.get("value", "") for each in container.get("env") or ()}
-            return _option_value(words, option) or str(variables.get(variable, ""))
+            return option_value(words, option) or str(variables.get(variable, ""))
     return ""
 
 
-def _option_value(words: list[str], option: str) -> str:
+def option_value(words: list[str], option: str) -> str:
     for word, following in pairwise([*words, ""]):
         if word == option:
             return following

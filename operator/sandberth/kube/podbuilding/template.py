@@ -145,18 +145,25 @@ def ignored_preferences(spec: SandboxSpec) -> list[str]:
 
 def preferences(pod: Mapping[str, Any]) -> list[str]:
     """Return the fields of a pod spec that prefer some nodes without requiring them."""
-    affinity = _mapping(pod.get("affinity"))
-    found = [
-        f"preferred {kind}"
-        for kind in ("nodeAffinity", "podAffinity", "podAntiAffinity")
-        if _mapping(affinity.get(kind)).get("preferredDuringSchedulingIgnoredDuringExecution")
-    ]
-    if any(
-        constraint.get("whenUnsatisfiable") == "ScheduleAnyway"
-        for constraint in _mappings(pod.get("topologySpreadConstraints"))
-    ):
+    kinds = ("nodeAffinity", "podAffinity", "podAntiAffinity")
+    found = [f"preferred {kind}" for kind in kinds if _has_preferred_terms(pod, kind)]
+    if _has_soft_spread(pod):
         found.append("topologySpreadConstraints with ScheduleAnyway")
     return found
+
+
+def prefers_to_run_apart(pod: Mapping[str, Any]) -> bool:
+    return _has_preferred_terms(pod, "podAntiAffinity") or _has_soft_spread(pod)
+
+
+def _has_preferred_terms(pod: Mapping[str, Any], kind: str) -> bool:
+    affinity = _mapping(pod.get("affinity"))
+    return bool(_mapping(affinity.get(kind)).get("preferredDuringSchedulingIgnoredDuringExecution"))
+
+
+def _has_soft_spread(pod: Mapping[str, Any]) -> bool:
+    constraints = _mappings(pod.get("topologySpreadConstraints"))
+    return any(constraint.get("whenUnsatisfiable") == "ScheduleAnyway" for constraint in constraints)
 
 
 def _host_features(pod: Mapping[str, Any]) -> list[str]:

@@ -14,6 +14,7 @@ from sandberth.core.requests import (
     PodShape,
     RequestedPort,
     effective_requests,
+    lacks_memory_limit,
     within_limits,
 )
 from sandberth.core.resources import Requests, Resources
@@ -65,6 +66,10 @@ def pod_limits(spec: PodSpec) -> Requests:
     main = only_limits(shape.containers)
     init = only_limits(shape.init_containers)
     return effective_requests(PodShape(main, init, requests=shape.limits, overhead=shape.overhead))
+
+
+def is_memory_unlimited(pod: Pod) -> bool:
+    return lacks_memory_limit(_shape(pod.spec, pod.status))
 
 
 def spec_nominal(spec: Mapping[str, Any], requests: Requests, declared: Resources) -> Resources:
