@@ -32,14 +32,14 @@ def body(pod, nodes="ab"):
 
 
 class Extender:
-    def __init__(self, fleet, **flags):
+    def __init__(self, fleet, *, ceilings=False, **flags):
         self.now_s = NOW_S
         flags = Flags(**INSTALLED_FLAGS | flags)
         self.state = State(
             Settings(), None, Metrics(), fleet=fleet, flags=flags, now_s=lambda: self.now_s, rng=Random(1)
         )
         EventHandlers(self.state).connect()
-        self.scorer = Scorer(self.state, ScoreSettings())
+        self.scorer = Scorer(self.state, ScoreSettings(ceilings=ceilings))
 
     def ask(self, pod, nodes="ab"):
         """Return the scores that are not 0. In a string of `nodes`, each letter is a name."""

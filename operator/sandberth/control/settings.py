@@ -39,3 +39,4 @@ class ScoreSettings:
     port: int = 8888
     scheduler_names: frozenset[str] = frozenset({names.SCHEDULER_NAME})
     usage_weight_percent: int = 100
+    ceilings: bool = False  # Whether plain Pods wait at the ceilings.

@@ -43,6 +43,14 @@ def serve_scores(
             help="Weight of a node's CPU usage in percent (alpha). At 100 a used core counts like a requested one.",
         ),
     ] = 100,
+    ceilings: Annotated[
+        bool,
+        typer.Option(
+            "--ceilings",
+            envvar="SANDBERTH_CEILINGS",
+            help="Let Pods wait at the memory and CPU ceilings. kube-scheduler must call the verb filter.",
+        ),
+    ] = False,
     metrics_port: MetricsPort = 8080,
     metrics_host: MetricsHost = "::",
     dashboard_port: DashboardPort = 0,
@@ -51,7 +59,7 @@ def serve_scores(
 ) -> None:
     """Run the kube-scheduler extender that scores nodes by load.
 
-    Nothing is written to the cluster.
+    It writes to the cluster only with --ceilings: it then annotates a waiting Pod, so that kube-scheduler retries it.
 
     Example: sandberth scores --port 8888 --scheduler-name sandberth
     """
@@ -69,4 +77,5 @@ def serve_scores(
         dashboard_host=dashboard_host,
         dashboard_port=dashboard_port,
     )
-    run_scores(settings, ScoreSettings(host, port, profiles, usage_weight), json_logs=log_format is LogFormat.JSON)
+    scoring = ScoreSettings(host, port, profiles, usage_weight, ceilings)
+    run_scores(settings, scoring, json_logs=log_format is LogFormat.JSON)

@@ -1,6 +1,7 @@
 """Counts a Pod on the node that was recommended for it, until the watch shows what became of it."""
 
 from sandberth.control.cache.cluster import State
+from sandberth.control.extender.reasons import rejections_in
 from sandberth.kube.resources.pods import PodFacts
 
 # The extender keeps reservations for at most this many Pods. The limit guards against a flood of requests for Pods that
@@ -61,7 +62,11 @@ class InProgress:
             return 0 < version <= pods.resource_version
         if pod.node_name or pod.deleting or pod.terminal:
             return True
-        return pod.unschedulable is not None and pod.resource_version > version
+        if pod.unschedulable is None or pod.resource_version <= version:
+            return False
+        # A Pod that has waited at a ceiling keeps that condition until it is bound. A newer version, such as from a
+        # late wake-up, does not mean that it was rejected again: the filter would have released its reservation.
+        return not rejections_in(pod.unschedulable)
 
 
 def _attempt_id(uid: str) -> str:

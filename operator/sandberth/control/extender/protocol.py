@@ -1,4 +1,4 @@
-"""kube-scheduler's extender protocol for the verb `prioritize`, with `nodeCacheCapable: true`."""
+"""kube-scheduler's extender protocol for the verbs `prioritize` and `filter`, with `nodeCacheCapable: true`."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -14,10 +14,20 @@ MAX_REQUEST_BYTES = 4 * 2**20  # 4 MiB is enough for a request, because a stored
 MAX_NODES = 20_000
 MAX_SCORE = 10
 _MAX_NAME_LENGTH = 253
+_DECODING_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
+_EXPECTED = "the body must be JSON with Pod and NodeNames"
 
 
 class InvalidRequestError(SandberthError):
     """A request that kube-scheduler would not send."""
+
+
+class UnreadablePodError(InvalidRequestError):
+    """A request that names its nodes, but has a Pod that does not fit our model."""
+
+    def __init__(self, message: str, node_names: list[str]) -> None:
+        super().__init__(message)
+        self.node_names = node_names
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,12 +52,15 @@ def decode_request(content: bytes) -> ExtenderRequest:
     """Parse the body of a request. Raises InvalidRequestError, which names the field."""
     try:
         arguments = msgspec.json.decode(content, type=_Arguments)
-        pod = msgspec.json.decode(arguments.pod, type=Pod)
-        spec = msgspec.json.decode(arguments.pod, type=_WithSpec).spec
-    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise InvalidRequestError(f"the body must be JSON with Pod and NodeNames: {error}") from error
+    except _DECODING_ERRORS as error:
+        raise InvalidRequestError(f"{_EXPECTED}: {error}") from error
     if arguments.node_names is None:
         raise InvalidRequestError("NodeNames is missing: set nodeCacheCapable: true for this extender")
+    try:
+        pod = msgspec.json.decode(arguments.pod, type=Pod)
+        spec = msgspec.json.decode(arguments.pod, type=_WithSpec).spec
+    except _DECODING_ERRORS as error:
+        raise UnreadablePodError(f"{_EXPECTED}: {error}", arguments.node_names) from error
     metadata = pod.metadata
     longest_name = max(len(metadata.uid), len(metadata.name), len(metadata.namespace))
     if not metadata.uid or longest_name > _MAX_NAME_LENGTH:
@@ -57,5 +70,20 @@ def decode_request(content: bytes) -> ExtenderRequest:
 
 
 def encode_scores(node_names: Iterable[str], scores: Mapping[str, int] = MappingProxyType({})) -> bytes:
-    """Return the response. A node without a score gets 0."""
+    """Return the response to `prioritize`. A node without a score gets 0."""
     return msgspec.json.encode([{"Host": name, "Score": scores.get(name, 0)} for name in node_names])
+
+
+def encode_nodes(node_names: list[str]) -> bytes:
+    """Return a response to `filter` that lets the Pod go to these nodes."""
+    return msgspec.json.encode({"NodeNames": node_names})
+
+
+def encode_no_node(reasons: Mapping[str, str]) -> bytes:
+    """Return a response to `filter` that rejects all nodes. As they are unresolvable, no Pod is preempted on them."""
+    return msgspec.json.encode({"NodeNames": [], "FailedAndUnresolvableNodes": reasons})
+
+
+def encode_error(message: str) -> bytes:
+    """Return a failed response to `filter`. Unlike the body of an HTTP error, it reaches the Pod's condition."""
+    return msgspec.json.encode({"Error": message})

@@ -1,6 +1,7 @@
 """Recommends one of the nodes that kube-scheduler offers for a Pod, with Best-of-K."""
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import lru_cache
 
@@ -20,6 +21,7 @@ from sandberth.core.placement.bestofk import choose, expect_pod
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.plainpods import without_failing_nodes
 from sandberth.core.placement.request import Offer
 from sandberth.core.placement.request import Request as PlacementRequest
 from sandberth.core.resources import Resources
@@ -28,7 +30,7 @@ from sandberth.kube.podbuilding.template import preferences
 from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.poddecoding import pod_facts
 from sandberth.kube.resources.podmodel import Pod
-from sandberth.kube.resources.podrequests import nominal_of
+from sandberth.kube.resources.podrequests import is_memory_unlimited, nominal_of
 from sandberth.kube.resources.pods import PodFacts
 
 # kube-scheduler's own scoring assumes this size for a Pod without requests.
@@ -62,68 +64,60 @@ class Scorer:
     def decode_pod(self, content: bytes) -> PodFacts:
         """Decode a Pod from the watch. A Pod of our scheduler gets the same nominal size that scoring uses for it."""
         pod = _decode_pod(content)
-        return _with_scored_size(pod) if self._is_ours(pod) else pod_facts(pod)
+        return self._with_scored_size(pod) if self.is_ours(pod) else pod_facts(pod)
 
     def recommend(self, request: ExtenderRequest) -> tuple[str, bytes]:
         """Score the nodes; return the `outcome` metric label and the response body. Raises InvalidRequestError."""
-        if not self._is_ours(request.pod):
+        if not self.is_ours(request.pod):
             return "other-scheduler", encode_scores(request.node_names)
-        try:
-            pod = _with_scored_size(request.pod)
+        pod, requirements = self.read(request)
+        name = self.reserve_best_node(request, pod, requirements)
+        if name is None:
+            return "unknown-nodes", encode_scores(request.node_names)
+        scores = _node_scores(request, name, self._healthy_nodes(request, pod))
+        return "scored", encode_scores(request.node_names, scores)
+
+    def read(self, request: ExtenderRequest) -> tuple[PodFacts, Requirements]:
+        """Return the facts of a request's Pod, and what it needs of a node. Raises InvalidRequestError."""
+        with _reading_pod():
+            pod = self._with_scored_size(request.pod)
             constraints = self._constraints(request)
-            preferred = most_preferred(request.spec, request.node_names, self._state.fleet)
-        except (SandberthError, ValueError, TypeError, RecursionError) as error:
-            raise InvalidRequestError(f"Pod cannot be read: {error!s:.300}") from error
+        return pod, requirements_of(pod, constraints)
+
+    def reserve_best_node(self, request: ExtenderRequest, pod: PodFacts, requirements: Requirements) -> str | None:
+        """Count a Pod on the best offered node, and return its name. Raises InvalidRequestError."""
         state = self._state
         parameters = self.parameters
-        requirements = Requirements(
-            pod.nominal,
-            pod.requests,
-            constraints=constraints,
-            images=pod.images,
-            namespace=pod.namespace,
-            is_plain=not pod.attempt_id,
-        )
+        with _reading_pod():
+            preferred = most_preferred(request.spec, request.node_names, state.fleet)
         placement = PlacementRequest(state.fleet, requirements, parameters, state.rng, state.now_s())
         # If this Pod was scored before, its own reservation must not count against that node.
         self.in_progress.remove(pod.uid)
-        healthy = self._without_failing_nodes(request.node_names, pod)
+        healthy = self._healthy_nodes(request, pod)
         with state.metrics.placement_seconds.time():
             healthy_preferred = [name for name in preferred if name in healthy]
             decision = self._choose(healthy_preferred, healthy, placement)
         if decision.chosen is None:
-            return "unknown-nodes", encode_scores(request.node_names)
+            return None
 
         node = decision.chosen.node
         self.in_progress.add(pod, node.facts.uid)
         image_presence = expect_pod(placement, node)
         state.metrics.count_image(image_presence)
         self.history.add(pod.uid, Scored(pod.namespace, pod.name, decision, requirements, parameters, state.wall_s()))
-        scores = _node_scores(request, node.facts.name, healthy)
-        return "scored", encode_scores(request.node_names, scores)
+        return node.facts.name
 
     def _constraints(self, request: ExtenderRequest) -> Constraints:
         fields = ["tolerations"]
-        if self.parameters.target_load_percent:
-            # kube-scheduler has filtered the nodes, so the selectors matter only for finding the spare ones.
+        if self.parameters.target_load_percent or self._settings.ceilings:
+            # kube-scheduler has filtered the nodes, so the selectors matter only for finding spare or larger ones.
             fields += ["nodeSelector", "affinity"]
         partial_spec = {field: request.spec.get(field) for field in fields}
         return _parse_constraints(msgspec.json.encode(partial_spec))
 
-    def _without_failing_nodes(self, offered: list[str], pod: PodFacts) -> Collection[str]:
-        """Return the offered nodes without those on which the Pod would fail to start, unless that leaves none.
-
-        A plain Pod that fails is not moved. So the next Pod of its workload must go to another node, where a successful
-        start can confirm that the first node is at fault.
-        """
-        fleet = self._state.fleet
-        names = dict.fromkeys(offered)  # This serves as an ordered set.
-        failing = [health.node_uid for health in fleet.starts.failing() if health.is_closed_to(pod.namespace)]
-        failed_before = [health.node_uid for health in fleet.starts.failed_on(pod.workload, self._state.now_s())]
-        for node_uid in failing + failed_before:
-            if (node := fleet.nodes.get(node_uid)) is not None:
-                names.pop(node.facts.name, None)
-        return names or dict.fromkeys(offered)
+    def _healthy_nodes(self, request: ExtenderRequest, pod: PodFacts) -> Collection[str]:
+        state = self._state
+        return without_failing_nodes(state.fleet, request.node_names, pod.namespace, pod.workload, state.now_s())
 
     def _choose(self, preferred: list[str], offered: Iterable[str], request: PlacementRequest) -> NodeChoice:
         """Try preferred nodes first, and those with a PreferNoSchedule taint last, as kube-scheduler does.
@@ -146,8 +140,39 @@ class Scorer:
             decision = choose_among(offered, lambda _: True)
         return decision
 
-    def _is_ours(self, pod: Pod) -> bool:
+    def is_ours(self, pod: Pod) -> bool:
         return (pod.spec.scheduler_name or DEFAULT_SCHEDULER) in self._settings.scheduler_names
+
+    def _with_scored_size(self, pod: Pod) -> PodFacts:
+        """Return a Pod's facts, with a nominal size that counts even if the Pod requests little or nothing."""
+        facts = pod_facts(pod)
+        requests = facts.requests
+        # Annotations may set the memory below its default, but not the CPU. So the CPU is raised after reading them.
+        fallback = Resources(requests.cpu_millicores, max(requests.memory_bytes, DEFAULT_SIZE.memory_bytes))
+        size = nominal_of(pod, requests, default=fallback)
+        nominal = Resources(max(size.cpu_millicores, DEFAULT_SIZE.cpu_millicores), size.memory_bytes)
+        if self._settings.ceilings and not facts.attempt_id and is_memory_unlimited(pod):
+            requests = replace(requests, is_memory_unlimited=True)
+        return msgspec.structs.replace(facts, nominal=nominal, requests=requests, by_extender=True)
+
+
+def requirements_of(pod: PodFacts, constraints: Constraints) -> Requirements:
+    return Requirements(
+        pod.nominal,
+        pod.requests,
+        constraints=constraints,
+        images=pod.images,
+        namespace=pod.namespace,
+        is_plain=not pod.attempt_id,
+    )
+
+
+@contextmanager
+def _reading_pod() -> Iterator[None]:
+    try:
+        yield
+    except (SandberthError, ValueError, TypeError, RecursionError) as error:
+        raise InvalidRequestError(f"Pod cannot be read: {error!s:.300}") from error
 
 
 def _node_scores(request: ExtenderRequest, recommended: str, healthy: Collection[str]) -> dict[str, int]:
@@ -167,14 +192,3 @@ def _node_scores(request: ExtenderRequest, recommended: str, healthy: Collection
 def _parse_constraints(spec: bytes) -> Constraints:
     """Parse some fields of a Pod's spec. The result is cached, because most Pods have the same ones."""
     return constraints_of(msgspec.json.decode(spec))
-
-
-def _with_scored_size(pod: Pod) -> PodFacts:
-    """Return a Pod's facts, with a nominal size that counts even if the Pod requests little or nothing."""
-    facts = pod_facts(pod)
-    requested = facts.requests.size
-    # Annotations may set the memory below its default, but not the CPU. So only the CPU is raised after reading them.
-    fallback = Resources(requested.cpu_millicores, max(requested.memory_bytes, DEFAULT_SIZE.memory_bytes))
-    size = nominal_of(pod, facts.requests, default=fallback)
-    cpu = max(size.cpu_millicores, DEFAULT_SIZE.cpu_millicores)
-    return msgspec.structs.replace(facts, nominal=Resources(cpu, size.memory_bytes), by_extender=True)
