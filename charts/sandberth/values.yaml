@@ -145,6 +145,8 @@ reporter:
 scheduler:
   # Whether to run a second kube-scheduler that places Pods with `schedulerName: sandberth` by load.
   enabled: false
+  # Whether these Pods wait at the memory and CPU ceilings, as Sandboxes do.
+  ceilings: false
   # One leads, the others stand by.
   replicas: 2
   # Port of its dashboard, reachable only with `sandberth dashboard --scheduler`; null: off.

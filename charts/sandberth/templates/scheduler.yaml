@@ -1,3 +1,6 @@
+{{- if and (.Values.scheduler).ceilings (not .Values.scheduler.enabled) }}
+{{- fail "scheduler.ceilings needs the scheduler: set scheduler.enabled=true too, or scheduler.ceilings=false" }}
+{{- end }}
 {{- if (.Values.scheduler).enabled }}
 {{- $values := .Values.scheduler }}
 {{- $kube := $values.kubeScheduler }}
@@ -16,6 +19,11 @@
 {{- range include "sandberth.objects" (list $ $path) | fromYamlArray }}
 {{- if eq .kind "Deployment" }}
 {{- $_ := set .spec "replicas" (int $values.replicas) }}
+{{- if $values.ceilings }}
+{{- $containers := .spec.template.spec.containers }}
+{{- $_ := set (first $containers) "args" (list "scores" "--ceilings") }}
+{{- $_ := set (last $containers) "command" (list "kube-scheduler" "--config=/etc/sandberth/config-ceilings.yaml") }}
+{{- end }}
 {{- include "sandberth.program" (list $ . $values $options) }}
 {{- $container := last .spec.template.spec.containers }}
 {{- $_ := set $container "image" (printf "%s:%s" $kube.repository $tag) }}

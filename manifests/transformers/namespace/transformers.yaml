@@ -30,7 +30,7 @@ replacements:
     fieldPaths: [spec.matchConditions.0.expression]
     options: {delimiter: ":", index: 5}  # the second reporter
   - select: {kind: ConfigMap, name: sandberth-scheduler}
-    fieldPaths: ["data.[config.yaml]"]
+    fieldPaths: ["data.[config.yaml]", "data.[config-ceilings.yaml]"]
     options: {delimiter: "resourceNamespace: ", index: 1}
 ---
 # The scheduler's binding must stay beside the Role that it refers to.

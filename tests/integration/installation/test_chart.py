@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import subprocess
 import tarfile
 from collections.abc import Callable
 from pathlib import Path
@@ -31,6 +32,7 @@ AUTOSCALER = {"nodeAutoscaler": {"enabled": True}}
 OPERATOR = "Deployment/sandberth-operator"
 # In reverse order, api-reporter deletes the DaemonSet only after the others have patched it.
 COMPONENTS = sorted((folder.name for folder in (ROOT / "manifests/components").iterdir()), reverse=True)
+COMPONENTS.sort(key=lambda name: name == "scheduler-ceilings")  # It patches the component scheduler.
 TAG_OF_MANIFESTS = "--set=image.tag=dev"
 
 
@@ -379,6 +381,28 @@ def test_chart_and_kustomize_render_the_same_scheduler_installation_for_the_olde
     assert by_name(rendered) == by_name(expected)
     variable = {"name": "SANDBERTH_SCHEDULER_NAME", "value": names.SCHEDULER_NAME}
     assert container(rendered, "sandberth-operator")["env"] == [variable]
+
+
+def test_ceilings_change_only_the_two_options_of_the_scheduler_in_both_the_chart_and_kustomize(helm, kustomized):
+    options = (TAG_OF_MANIFESTS, f"--kube-version=1.{OLDEST_MINOR}.0")
+    expected = helm.render(SCHEDULER, *options)
+    scores, kube_scheduler = scheduler_containers(expected)
+    scores["args"].append("--ceilings")
+    kube_scheduler["command"][1] = f"--config=/etc/sandberth/{names.SCHEDULER_CONFIG_WITH_CEILINGS}"
+
+    rendered = helm.render({"scheduler": {"enabled": True, "ceilings": True}}, *options)
+
+    assert by_name(rendered) == by_name(expected)
+    assert by_name(kustomized("base", "scheduler", "scheduler-ceilings")) == by_name(expected)
+    assert parsed(scores["args"])["ceilings"] is True
+
+
+def test_ceilings_without_the_scheduler_are_rejected_by_both_the_chart_and_kustomize(helm, kustomized):
+    done = helm.with_values(("template", str(CHART)), {"scheduler": {"ceilings": True}}, check=False)
+
+    assert "set scheduler.enabled=true too" in done.stderr
+    with pytest.raises(subprocess.CalledProcessError):
+        kustomized("base", "scheduler-ceilings")
 
 
 def test_enabling_the_scheduler_in_the_chart_gives_operator_and_reporter_no_new_permission_or_port(

@@ -4,18 +4,16 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
-import yaml
 
 from sandberth.kube import names
 from tests.kind.driver import IMAGE, SLEEPING, ClusterDriver
 from tests.kind.installation import is_ready, roll_out
+from tests.kind.scheduler import scheduler_manifest
 
 pytestmark = pytest.mark.alone
 
-COMPONENT = Path(__file__).parents[3] / "manifests/components/scheduler"
 SCHEDULER = names.SCHEDULER_SERVICE_ACCOUNT
 
 
@@ -26,13 +24,7 @@ def holder(cluster: ClusterDriver, namespace: str, lease: str) -> str:
 @pytest.fixture
 def manifest(cluster: ClusterDriver) -> Iterator[str]:
     """The scheduler's manifests, changed to run it on the only node that has the kube-scheduler image."""
-    objects = list(yaml.safe_load_all(cluster.kubectl("kustomize", str(COMPONENT)).stdout))
-    (pod,) = [each["spec"]["template"]["spec"] for each in objects if each["kind"] == "Deployment"]
-    original = cluster.get("Pod", f"kube-scheduler-{cluster.control_plane}", "kube-system")
-    assert original is not None
-    pod["containers"][1]["image"] = original["spec"]["containers"][0]["image"]
-    pod |= {"nodeSelector": {"kubernetes.io/hostname": cluster.control_plane}, "tolerations": [{"operator": "Exists"}]}
-    text = yaml.safe_dump_all(objects)
+    text = scheduler_manifest(cluster)
     yield text
     cluster.kubectl("delete", "--ignore-not-found", "--cascade=foreground", "--filename=-", text=text)
     cluster.kubectl("delete", "--ignore-not-found", "lease", SCHEDULER, "-n", names.NAMESPACE)

@@ -333,3 +333,14 @@ def test_example_sandbox_is_valid_and_named_like_its_file(path: Path) -> None:
     assert sandbox.name == path.stem
     assert sandbox_refusals(sandbox) == []
     assert bool(scheduler_features(sandbox.spec)) == (path.stem == "volume")
+
+
+def test_two_configurations_of_the_scheduler_differ_only_in_what_the_ceilings_need():
+    (configmap,) = documents(ROOT / "manifests/components/scheduler/configuration.yaml")
+    expected = yaml.safe_load(configmap["data"]["config.yaml"])
+    extender = expected["extenders"][0]
+    del extender["ignorable"]
+    extender |= {"filterVerb": "filter", "httpTimeout": "5s"}
+    expected["percentageOfNodesToScore"] = 100
+
+    assert yaml.safe_load(configmap["data"][names.SCHEDULER_CONFIG_WITH_CEILINGS]) == expected

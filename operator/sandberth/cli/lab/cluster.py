@@ -35,7 +35,17 @@ app = typer.Typer(
     cls=Group,
 )
 
-_LOCAL_OPTIONS = ("kubelets", "scheduler", "node_cpu", "node_memory", "node_pods", "audit", "report_interval", "usage")
+_LOCAL_OPTIONS = (
+    "kubelets",
+    "scheduler",
+    "scheduler_ceilings",
+    "node_cpu",
+    "node_memory",
+    "node_pods",
+    "audit",
+    "report_interval",
+    "usage",
+)
 _KIND_OPTIONS = ("node_image", "build", "samples")
 _CPU = re.compile(r"[1-9]\d*m?")
 _MEMORY = re.compile(r"[1-9]\d*([kMGTPE]|[KMGTPE]i)?")
@@ -110,6 +120,9 @@ def up(
     scheduler: Annotated[
         bool, typer.Option(help="Also start kube-scheduler, and a second one for `schedulerName: sandberth` (local).")
     ] = False,
+    scheduler_ceilings: Annotated[
+        bool, typer.Option(help="As --scheduler, and its Pods wait at the memory and CPU ceilings (local).")
+    ] = False,
     node_cpu: Annotated[str, typer.Option(help="CPUs of each node (local).", callback=_cpu)] = "192",
     node_memory: Annotated[str, typer.Option(help="Memory of each node (local).", callback=_memory)] = "512Gi",
     node_pods: Annotated[int, typer.Option(min=1, help="Maximum Pods per node (local).")] = 500,
@@ -168,7 +181,8 @@ def up(
         from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
 
         progress = progress_for_stderr()
-        asked = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit, kubelets)
+        scheduler = scheduler or scheduler_ceilings
+        asked = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit, kubelets, scheduler_ceilings)
         if LocalCluster(name).is_complete():
             asked = _existing_options(LocalCluster(name), asked, context)
 

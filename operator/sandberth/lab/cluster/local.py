@@ -46,6 +46,7 @@ class LocalCluster(Cluster):
         scheduler: bool = False,
         audit: bool = True,
         kubelets: Kubelets = Kubelets.KWOK,
+        scheduler_ceilings: bool = False,
         new: bool = False,
         progress: Progress | None = None,
         cleanup: ExitStack | None = None,
@@ -56,7 +57,9 @@ class LocalCluster(Cluster):
         are started. If that fails, the cluster is recreated. With `new`, an existing cluster is an error. Raises
         ClusterError, leaving only the logs. Before a cluster is created, its removal is put on `cleanup`.
         """
-        options = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit, kubelets)
+        options = ClusterOptions(
+            nodes, node_cpu, node_memory, node_pods, scheduler, audit, kubelets, scheduler_ceilings
+        )
         progress = progress or QuietProgress()
         cluster = cls(name)
         cluster._reject_kind()

@@ -189,6 +189,14 @@ def programs_of_cluster(server: str) -> dict[str, int]:
     return {name: process.pid for name, process in found.items() if processes.is_running(process)}
 
 
+def scheduler_ceilings_of_cluster(server: str) -> bool | None:
+    """Return whether the local cluster at this URL has --scheduler-ceilings. None if it has no optional scheduler."""
+    if (cluster := cluster_at(server)) is None:
+        return None
+    _, state = cluster
+    return state.options.scheduler_ceilings if "scores" in state.services else None
+
+
 def ports_of_all_clusters() -> set[int]:
     """Return the ports assigned to any local cluster, including those of stopped programs."""
     states = map(ClusterState.read, clusters_directory().glob("*/state.json"))

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import yaml
 
+from sandberth.kube import names
 from sandberth.kube.assets import SCHEDULER_COMPONENT, assets_directory
 from sandberth.lab.cluster.controlplane import SCHEDULER_RATE, ClusterFolder
 from sandberth.lab.cluster.ports import LOOPBACK
@@ -13,10 +14,13 @@ from sandberth.lab.cluster.progress import QuietProgress
 _PROGRAM = "kube-scheduler"
 
 
-def scheduler_command(folder: ClusterFolder, kubeconfig: Path, port: int, extender_port: int) -> list[str]:
+def scheduler_command(
+    folder: ClusterFolder, kubeconfig: Path, port: int, extender_port: int, *, ceilings: bool
+) -> list[str]:
     """Write Sandberth's kube-scheduler configuration with this cluster's addresses, and return the start command."""
     configmap = yaml.safe_load((assets_directory() / SCHEDULER_COMPONENT / "configuration.yaml").read_text())
-    configuration = yaml.safe_load(configmap["data"]["config.yaml"])
+    key = names.SCHEDULER_CONFIG_WITH_CEILINGS if ceilings else "config.yaml"
+    configuration = yaml.safe_load(configmap["data"][key])
     configuration["clientConnection"] = {"kubeconfig": str(kubeconfig), **SCHEDULER_RATE}
     configuration["extenders"][0]["urlPrefix"] = f"http://{LOOPBACK}:{extender_port}"
     path = folder.directory / "scheduler.yaml"

@@ -113,9 +113,10 @@ def start_scheduler(cluster: LocalCluster) -> None:
     """
     run_kubectl(cluster, "apply", "-f", str(assets_directory() / SCHEDULER_COMPONENT / "rbac.yaml"))
     # Start `sandberth scores` before kube-scheduler, so that Pods that are already pending get its node scores.
-    for name in (SCORES, SCHEDULER):
-        _start(cluster, name, [])
-        _wait_until_ready(cluster, name)
+    _start(cluster, SCORES, ["--ceilings"] if cluster.options.scheduler_ceilings else [])
+    _wait_until_ready(cluster, SCORES)
+    _start(cluster, SCHEDULER, [])
+    _wait_until_ready(cluster, SCHEDULER)
     if not wait_until(lambda: _LEADS.search(metrics(cluster, SCHEDULER)), _READY_SECONDS):
         raise ProgramFailedError(SCHEDULER, f"has no Lease after {_READY_SECONDS:.0f} s", _log(cluster, SCHEDULER))
 
@@ -232,7 +233,8 @@ def _spawn(
             page_port = former.page_port
         arguments = ["--port", str(state.ports[_EXTENDER]), *arguments]
     if name == SCHEDULER:
-        argv = scheduler_command(folder, access, port, state.ports[_EXTENDER])
+        ceilings = state.options.scheduler_ceilings
+        argv = scheduler_command(folder, access, port, state.ports[_EXTENDER], ceilings=ceilings)
     else:
         argv = [*processes.python_command("sandberth"), name, "--kubeconfig", str(access)]
         argv += ["--metrics-host", LOOPBACK, "--metrics-port", str(port), *arguments]

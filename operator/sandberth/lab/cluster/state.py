@@ -25,6 +25,7 @@ class ClusterOptions:
     scheduler: bool = False
     audit: bool = True
     kubelets: Kubelets = Kubelets.KWOK
+    scheduler_ceilings: bool = False
 
     def differences(self, asked: "ClusterOptions") -> list[str]:
         """Return the differences from `asked`, such as "nodes is 3, not 10"."""
