@@ -5,7 +5,9 @@ from typing import Any
 import pytest
 
 from sandberth.cli.doctor.checks.installation import Object
-from tests.support.doctor import ABSENT, FORBIDDEN, a_lease, a_workload, findings
+from sandberth.cli.doctor.checks.schedulerceilings import check_scheduler_ceilings
+from sandberth.control.extender.reasons import CEILINGS_ARE_OFF
+from tests.support.doctor import ABSENT, FORBIDDEN, a_lease, a_workload, an_installation, findings
 
 EXPIRED = a_lease(renewed="2030-01-01T11:00:00Z")
 
@@ -72,3 +74,47 @@ def test_doctor_reports_each_scheduler_problem_with_its_severity_and_fix(
     assert (found.check, found.severity) == ("scheduler", severity)
     assert message in found.message
     assert fix in found.fix
+
+
+def with_options(config="config.yaml", **scores):
+    changes = installed()
+    extender, kube_scheduler = changes["scheduler"]["spec"]["template"]["spec"]["containers"]
+    extender |= scores
+    kube_scheduler["command"] = ["kube-scheduler", f"--config=/etc/sandberth/{config}"]
+    return changes
+
+
+def with_condition(message):
+    changes = pending(reason="Unschedulable")
+    changes["unscheduled_pods"][0]["status"]["conditions"][0]["message"] = message
+    return changes
+
+
+def edited_configuration(text):
+    return {"configmaps": [{"metadata": {"name": "sandberth-scheduler"}, "data": {"config.yaml": text}}]}
+
+
+ON = ["scores", "--ceilings"]
+AT_A_CEILING = "0/2 nodes are available: 2 node(s) were at Sandberth's memory ceiling."
+
+
+@pytest.mark.parametrize(
+    ("changes", "severity", "message"),
+    [
+        (with_options(), "ok", "ceilings are off"),
+        (with_options("config-ceilings.yaml", args=ON), "ok", "ceilings are on"),
+        (with_options("config-ceilings.yaml", env=[{"name": "SANDBERTH_CEILINGS", "value": "True"}]), "ok", "are on"),
+        (with_options(args=ON) | edited_configuration("filterVerb: filter"), "ok", "ceilings are on"),
+        (with_options() | edited_configuration("# filterVerb: filter"), "ok", "ceilings are off"),
+        ({"local_scheduler_ceilings": True}, "ok", "ceilings are on"),
+        (with_condition(AT_A_CEILING), "ok", "hold back 1 Pod"),
+        (with_options("config-ceilings.yaml"), "warning", "lacks --ceilings"),
+        (with_options(args=ON), "warning", "no Pod waits"),
+        (with_condition(CEILINGS_ARE_OFF), "warning", "team/job"),
+    ],
+)
+def test_doctor_says_whether_ceilings_are_on_and_warns_if_the_two_programs_disagree(changes, severity, message):
+    (found,) = check_scheduler_ceilings(an_installation(**changes))
+
+    assert found.severity == severity
+    assert message in found.message

@@ -76,3 +76,25 @@ async def test_explain_command_says_whether_a_pod_went_to_the_node_that_the_exte
 
 async def test_explain_command_says_so_if_the_scheduler_extender_restarted_after_the_pod_was_scheduled() -> None:
     assert (await explained(a_pod(), [NO_RECORD], started=AFTER)).reason == "Restarted"
+
+
+FIGURES = {"MemoryCeiling": {"nodes": ["a"], "lacking": "it is expected to use about 4Gi", "percent": 100}}
+WAIT_RECORD = (200, {"decision": {"decidedAt": BOUND}, "message": "", "ceilings": FIGURES})
+OF_A_STANDBY = (200, {"decision": {}, "message": "", "ceilings": {"MemoryCeiling": {"lacking": "a guess"}}})
+
+
+@pytest.mark.parametrize(
+    ("responses", "lacking", "remedy"),
+    [
+        ([OF_A_STANDBY, WAIT_RECORD], "it is expected to use about 4Gi", "turn off the flag best-of-k-memory-ceiling"),
+        ([(403, status(403, "Forbidden"))], "", "raise the flag best-of-k-memory-ceiling"),
+    ],
+)
+async def test_explain_command_says_what_would_help_a_pod_at_a_ceiling(responses, lacking, remedy):
+    pod = a_pod(nodeName="", reason="Unschedulable")
+    pod["status"]["conditions"][0]["message"] += " are available: 3 node(s) were at Sandberth's memory ceiling."
+
+    (obstacle,) = (await explained(pod, responses)).obstacles
+
+    assert (obstacle.reason, obstacle.count, obstacle.lacking) == ("MemoryCeiling", 3, lacking)
+    assert obstacle.remedy.endswith(remedy)

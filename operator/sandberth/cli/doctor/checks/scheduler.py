@@ -9,6 +9,7 @@ from sandberth.cli.doctor.checks.finding import Finding, Severity, error, ok, so
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, image_version, instant
 from sandberth.cli.doctor.checks.objects import skipped
 from sandberth.cli.doctor.checks.programs import check_lease, check_replicas
+from sandberth.cli.doctor.checks.schedulerceilings import check_scheduler_ceilings
 from sandberth.cli.doctor.checks.waiting import LONG_SECONDS
 from sandberth.core.wording import counted
 from sandberth.kube import names
@@ -22,7 +23,7 @@ _VERSION = re.compile(r"v?1\.(\d+)\.\d+")
 
 
 def check_scheduler(installation: Installation, now: datetime) -> Iterator[Finding]:
-    """Check the scheduler's replicas, Lease and image. Yield nothing if it is neither installed nor needed by a Pod."""
+    """Check the scheduler's replicas, Lease, image and ceilings. Yield nothing if it is absent and no Pod needs it."""
     deployment = installation.scheduler
     lease = installation.scheduler_lease
     where = installation.namespace
@@ -44,6 +45,7 @@ def check_scheduler(installation: Installation, now: datetime) -> Iterator[Findi
         yield leader
         if not isinstance(installation.server, Unread):
             yield from _check_image(deployment, installation.server)
+    yield from check_scheduler_ceilings(installation)
     pods = installation.unscheduled_pods
     if isinstance(pods, Unread):
         yield skipped(_CHECK, pods)

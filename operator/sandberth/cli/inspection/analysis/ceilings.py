@@ -36,7 +36,8 @@ def recorded_ceilings(sandbox: Sandbox, parameters: Parameters, computed: Sequen
         if EXCEEDS_SOME_NODES in estimate:
             remedy = LARGER_NODE_REMEDY
         else:
-            remedy = ceiling_remedy(ceiling, parameters, awaited="the expected usage to fall")
+            percent = parameters.ceiling_percent(ceiling.resource)
+            remedy = ceiling_remedy(ceiling, percent, awaited="the expected usage to fall")
         nodes = examples.get(ceiling.rejection, ())
         found.append(Obstacle(ceiling.rejection, count, nodes, estimate, estimate, remedy))
     return found

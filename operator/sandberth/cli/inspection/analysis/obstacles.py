@@ -137,12 +137,12 @@ def _ceiling(ceiling: Ceiling, now_s: float, node: Node, requirements: Requireme
     awaited = "new Sandboxes to show their usage" if of_new else "the usage to fall"
     if not node.usage.is_measured(now_s):
         awaited = "the node to report its usage"
-    remedy = ceiling_remedy(ceiling, parameters, awaited=awaited)
+    remedy = ceiling_remedy(ceiling, parameters.ceiling_percent(resource), awaited=awaited)
     return Lack(check.before - check.allowed, text(formats.exact), rounded_text=rounded_text, remedy=remedy)
 
 
-def ceiling_remedy(ceiling: Ceiling, parameters: Parameters, *, awaited: str) -> str:
-    change = "raise" if parameters.ceiling_percent(ceiling.resource) < 100 else "turn off"
+def ceiling_remedy(ceiling: Ceiling, percent: int, *, awaited: str) -> str:
+    change = "raise" if percent < 100 else "turn off"
     return f"wait for {awaited}, add a node, or {change} the flag {ceiling.flag}"
 
 

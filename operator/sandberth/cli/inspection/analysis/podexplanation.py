@@ -6,8 +6,10 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
+from sandberth.cli.inspection.analysis.obstacles import Obstacle
 from sandberth.cli.inspection.analysis.scorerecords import LocalGet, Reply, ScoreRecord, ask_local_process, ask_replicas
 from sandberth.cli.inspection.analysis.unboundpod import explain_unbound
+from sandberth.cli.inspection.analysis.waitingpod import filter_obstacles
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
@@ -30,6 +32,11 @@ class PodExplanation:
     reason: str
     message: str
     record: ScoreRecord | None = None
+
+    @property
+    def obstacles(self) -> tuple[Obstacle, ...]:
+        """What keeps the Pod waiting at the extender's filter."""
+        return filter_obstacles(_scheduled(self.pod).get("message", ""), self.record)
 
 
 async def explain_pod(

@@ -26,11 +26,20 @@ _TIMEOUT_SECONDS = 5.0
 _STARTED = re.compile(r"^process_start_time_seconds (\S+)$", re.MULTILINE)
 
 
+class CeilingFigures(BaseModel):
+    """What the extender knows about a ceiling at which a Pod waits."""
+
+    nodes: tuple[str, ...] = ()
+    lacking: str = ""
+    percent: int = 0
+
+
 class ScoreRecord(BaseModel):
     """The response to GET /decisions/POD_UID."""
 
     decision: Decision
     message: str
+    ceilings: dict[str, CeilingFigures] = {}  # By the reason for the rejection.
 
 
 @dataclass(frozen=True, slots=True)
