@@ -4,7 +4,7 @@ REPEAT ?= 3
 AT_ONCE ?= 50
 
 .PHONY: bench bench-warm bench-warm-kind bench-copy bench-exec bench-inspect bench-scheduler bench-placement \
-	bench-memory bench-backlog bench-steady bench-gate scale bench-requests bench-decisions
+	bench-ceilings bench-memory bench-backlog bench-steady bench-gate scale bench-requests bench-decisions
 
 bench: programs ## compare Sandboxes and plain Pods on 100 simulated nodes: build/bench.json (COUNT=1000, REPEAT=3, AT_ONCE=50, AS=tenant, OPTIONS=--help)
 	$(BIN)/sandberth bench --bed bench --bed-nodes 100 --compare sandbox,pod --count $(COUNT) --cpu 1 --memory 1Gi --burst \
@@ -35,10 +35,13 @@ bench-scheduler: programs ## compare the scheduler sandberth with kube-scheduler
 	$(BENCH_SCHEDULER) --bed-node-cpu 8 --background 0-3 --cpu 100m --no-requests --output-dir build/scheduler/no-requests
 	$(BIN)/python -m tests.long.bench.scheduler_gate build/scheduler/*/bench.json
 
+bench-ceilings: programs ## what the ceilings cost that scheduler while no Pod waits (OPTIONS=--nodes=500, or --help)
+	$(BIN)/python -m tests.long.bench.ceilings $(OPTIONS)
+
 bench-placement: programs ## compare placement with kube-scheduler's: images, load and sizes: build/placement.json (25 minutes; SEED=1, OPTIONS=--help)
 	$(BIN)/python -m tests.long.bench.scorecard --seed $(SEED) $(OPTIONS)
 
-bench-memory: venv docker ## work lost to overcommitted memory on real kubelets, against plain Pods (an hour and 20 GiB; OPTIONS=--prepared, or --help)
+bench-memory: venv docker ## work lost to overcommitted memory on real kubelets, against plain Pods (80 minutes and 20 GiB; OPTIONS=--compare=scored-pod,pod, or --help)
 	$(BIN)/python -m tests.long.bench.memory --seed $(SEED) $(OPTIONS)
 
 bench-backlog: programs ## thousands of Sandboxes wait: how soon freed capacity and new nodes are used, and a steady drain against plain Pods (OPTIONS=--help)

@@ -1,6 +1,7 @@
-"""Replays agents' memory use on two real kubelets, first as Sandboxes and then as plain Pods: `make bench-memory`.
+"""Replays agents' memory use on two real kubelets, for one contender after the other: `make bench-memory`.
 
-Both sides get the same endless backlog for the same time, which is as long as the Sandboxes need to end enough runs.
+The contenders are Sandboxes, Pods that wait at the ceilings of the optional scheduler, and plain Pods. All get the same
+endless backlog for the same time, which is as long as the first needs to end enough runs.
 It creates a kind cluster of its own, and needs 20 GiB of free memory.
 
 On ordinary nodes a run is one program, which is lost if the kubelet evicts it or the kernel kills it. With --prepared,
@@ -16,9 +17,11 @@ from dataclasses import replace
 from math import inf
 from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
 import yaml
 
+from sandberth.kube import names
 from sandberth.lab.cluster.kind.cluster import KindCluster
 from sandberth.lab.cluster.kind.deploy import deploy
 from sandberth.lab.cluster.progress import PlainProgress
@@ -27,6 +30,8 @@ from sandberth.lab.sim.options import memory_sizes
 from sandberth.lab.sim.scenarios import SCENARIOS
 from sandberth.lab.sim.traces import generate_traces, read_traces
 from tests.kind.driver import IMAGE, ClusterDriver, a_sandbox, new_namespace
+from tests.kind.installation import roll_out
+from tests.kind.scheduler import scheduler_manifest
 from tests.long.bench.gate import Verdict
 from tests.long.running import run_script
 
@@ -59,6 +64,26 @@ done
 """
 
 
+class Contender(NamedTuple):
+    title: str
+    kind: str
+    scheduler: str = names.DEFAULT_SCHEDULER
+
+
+SANDBOXES = Contender("Sandboxes", "Sandbox")
+SCORED_PODS = Contender("Pods with ceilings", "Pod", names.SCHEDULER_NAME)
+PLAIN_PODS = Contender("plain Pods", "Pod")
+CONTENDERS = {"sandbox": SANDBOXES, "scored-pod": SCORED_PODS, "pod": PLAIN_PODS}
+
+
+def contenders_of(text):
+    """Return the named contenders with plain Pods last, because they end their runs soonest, by losing them."""
+    chosen = text.replace(",", " ").split()
+    if not chosen or not set(chosen) <= CONTENDERS.keys():
+        raise argparse.ArgumentTypeError(f"name some of {', '.join(CONTENDERS)}")
+    return [contender for name, contender in CONTENDERS.items() if name in chosen]
+
+
 def reset_workers(cluster, *, prepared):
     """Give each worker 8Gi, and the usual eviction threshold unless it is prepared. The restart ends any pressure."""
     eviction_mib = 0 if prepared else EVICTION_MIB
@@ -83,28 +108,29 @@ def command_of(trace, options):
     return ["sh", "-c", COMMANDS, PROGRAM, *(" ".join(samples[start : start + COMMAND_SECONDS]) for start in starts)]
 
 
-def manifest(kind, number, command):
+def manifest(contender, number, command):
     name = f"run-{number:04}"
-    if kind == "Sandbox":
+    if contender is SANDBOXES:
         sizes = {"cpu": "400m", "memory": RESERVED, "memoryLimit": LIMIT}
         return a_sandbox(name, command=command, resources=sizes, recovery="Never")
     sizes = {"requests": {"cpu": "100m", "memory": RESERVED}, "limits": {"cpu": "400m", "memory": LIMIT}}
     spec = {
         "restartPolicy": "Never",
+        "schedulerName": contender.scheduler,
         "containers": [{"name": "main", "image": IMAGE, "command": command, "resources": sizes}],
     }
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
 
 
 def outcome(body):
-    """A Pod that its kubelet rejects has lost no work, so it counts for neither side."""
+    """A Pod that its kubelet rejects has lost no work, so it counts as neither finished nor lost."""
     status = body.get("status", {})
     if status.get("message", "").startswith("Pod was rejected"):
         return "rejected"
     return {"Running": "running", "Succeeded": "finished", "Failed": "lost"}.get(status.get("phase"), "waiting")
 
 
-def replay(cluster, kind, traces, options, *, runs, seconds):
+def replay(cluster, contender, traces, options, *, runs, seconds):
     """Return the outcomes after so many ended runs or so many seconds, and the time that it took."""
     reset_workers(cluster, prepared=options.prepared)
     rng = Random(options.seed)
@@ -112,15 +138,15 @@ def replay(cluster, kind, traces, options, *, runs, seconds):
     shown = 0
     with new_namespace(cluster) as namespace:
         while True:
-            counts = Counter(map(outcome, cluster.list(kind, namespace)))
+            counts = Counter(map(outcome, cluster.list(contender.kind, namespace)))
             elapsed = time.monotonic() - began
             if counts["finished"] + counts["lost"] >= runs or elapsed >= seconds:
                 break
             if numbers := range(counts.total(), counts.total() + WAITING - counts["waiting"]):
-                added = [manifest(kind, each, command_of(rng.choice(traces), options)) for each in numbers]
+                added = [manifest(contender, each, command_of(rng.choice(traces), options)) for each in numbers]
                 cluster.apply(added, namespace)
             if elapsed >= shown + 60:
-                print(f"{kind}, {(shown := elapsed):.0f} s: {dict(counts)}", file=sys.stderr, flush=True)
+                print(f"{contender.title}, {(shown := elapsed):.0f} s: {dict(counts)}", file=sys.stderr, flush=True)
             time.sleep(5)
         if options.prepared:
             counts.update(count_commands(cluster, namespace))
@@ -152,38 +178,57 @@ def killed_percent(counts):
     return 100 * counts["killed"] / max(1, counts["commands"])
 
 
-def report_prepared(ours, pods, options, seconds):
+def print_prepared(results, seconds):
     print(f"| in {seconds:.0f} s | runs finished | runs lost | commands killed |\n|---|---|---|---|")
-    for title, counts in (("Sandboxes", ours), ("plain Pods", pods)):
+    for contender, counts in results.items():
         killed = f"{counts['killed']} of {counts['commands']} ({killed_percent(counts):.1f} %)"
-        print(f"| {title} | {counts['finished']} | {counts['lost']} | {killed} |")
-    return [
-        Verdict("ended runs of Sandboxes", ours["finished"] + ours["lost"], options.runs, at_least=True),
-        Verdict("Sandboxes lost", ours["lost"], 0),
-        Verdict(
-            "percent of commands killed, against half of plain Pods'", killed_percent(ours), killed_percent(pods) / 2
-        ),
-    ]
+        print(f"| {contender.title} | {counts['finished']} | {counts['lost']} | {killed} |")
 
 
-def report_ordinary(ours, pods, options, seconds, traces):
+def print_ordinary(results, seconds, options, traces):
     print(f"| in {seconds:.0f} s | finished | lost | forecast: finished | lost |\n|---|---|---|---|---|")
-    for title, counts, fields in (("Sandboxes", ours, {}), ("plain Pods", pods, {"ceiling_percent": 0})):
+    for contender, counts in results.items():
+        fields = {"ceiling_percent": 0} if contender is PLAIN_PODS else {}
         real = f"{counts['finished']} | {counts['lost']} ({lost_percent(counts):.1f} %)"
-        print(f"| {title} | {real} | {forecast(traces, options, seconds, **fields)} |")
-    return [
-        Verdict("ended runs of plain Pods", pods["finished"] + pods["lost"], options.runs, at_least=True),
-        Verdict(
-            "percent of Sandboxes lost, against a third of plain Pods'", lost_percent(ours), lost_percent(pods) / 3
-        ),
-    ]
+        print(f"| {contender.title} | {real} | {forecast(traces, options, seconds, **fields)} |")
+
+
+def compare(title, ours, pods, options):
+    """Yield the limits that a contender must hold against plain Pods."""
+    if options.prepared:
+        yield Verdict(f"ended runs of {title}", ours["finished"] + ours["lost"], options.runs, at_least=True)
+        yield Verdict(f"{title} lost", ours["lost"], 0)
+        killed = f"percent of commands killed in {title}, against half of plain Pods'"
+        yield Verdict(killed, killed_percent(ours), killed_percent(pods) / 2)
+    else:
+        yield Verdict("ended runs of plain Pods", pods["finished"] + pods["lost"], options.runs, at_least=True)
+        lost = f"percent of {title} lost, against a third of plain Pods'"
+        yield Verdict(lost, lost_percent(ours), lost_percent(pods) / 3)
+    finished = ours["finished"] / max(1, pods["finished"])
+    yield Verdict(f"{title} finished, relative to plain Pods", finished, MIN_FINISHED_RATIO, at_least=True)
+
+
+def replay_all_contenders(cluster, traces, options):
+    """Return the outcomes by contender, and the time that each has had."""
+    if SCORED_PODS in options.compare:
+        cluster.kubectl("apply", "--filename=-", text=scheduler_manifest(cluster, "scheduler-ceilings"))
+        roll_out(cluster, f"deployment/{names.SCHEDULER_SERVICE_ACCOUNT}")
+    first, *others = options.compare
+    counts, seconds = replay(cluster, first, traces, options, runs=options.runs, seconds=MAX_SECONDS)
+    results = {first: counts}
+    for contender in others:
+        results[contender], _ = replay(cluster, contender, traces, options, runs=inf, seconds=seconds)
+    return results, seconds
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument(
+        "--compare", type=contenders_of, default=",".join(CONTENDERS), help="the contenders (default: %(default)s)"
+    )
     parser.add_argument("--traces", type=Path, help="as for sandberth simulate (default: its built-in agents)")
     parser.add_argument("--scale", type=float, default=3, help="factor on their memory use (default: 3)")
-    parser.add_argument("--runs", type=int, default=60, help="how many must end on each side (default: 60)")
+    parser.add_argument("--runs", type=int, default=60, help="how many must end for the first contender (default: 60)")
     parser.add_argument("--prepared", action="store_true", help="prepare the nodes as docs/nodes.md describes")
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
@@ -195,18 +240,19 @@ def main():
     kind = KindCluster.up("membench", workers=2, closed=True, progress=progress)
     try:
         deploy(kind, progress)
-        ours, seconds = replay(ClusterDriver(kind), "Sandbox", traces, options, runs=options.runs, seconds=MAX_SECONDS)
-        pods, _ = replay(ClusterDriver(kind), "Pod", traces, options, runs=inf, seconds=seconds)
+        results, seconds = replay_all_contenders(ClusterDriver(kind), traces, options)
     finally:
         kind.down()
     source = "the given traces" if options.traces else "generated agents"
     print(f"{'Prepared' if options.prepared else 'Ordinary'} nodes, with {options.scale:g} times the use of {source}:")
     if options.prepared:
-        verdicts = report_prepared(ours, pods, options, seconds)
+        print_prepared(results, seconds)
     else:
-        verdicts = report_ordinary(ours, pods, options, seconds, traces)
-    finished = ours["finished"] / max(1, pods["finished"])
-    verdicts.append(Verdict("finished, relative to plain Pods", finished, MIN_FINISHED_RATIO, at_least=True))
+        print_ordinary(results, seconds, options, traces)
+    pods = results.pop(PLAIN_PODS, None)
+    if pods is None:
+        return False
+    verdicts = [each for contender, ours in results.items() for each in compare(contender.title, ours, pods, options)]
     print(*verdicts, sep="\n")
     return not all(verdict.holds for verdict in verdicts)
 
