@@ -71,10 +71,12 @@ class Scorer:
         if not self.is_ours(request.pod):
             return "other-scheduler", encode_scores(request.node_names)
         pod, requirements = self.read(request)
+        # This comes first, because a Pod that is a failing node's occasional try closes that node again.
+        healthy = self._healthy_nodes(request, pod)
         name = self.reserve_best_node(request, pod, requirements)
         if name is None:
             return "unknown-nodes", encode_scores(request.node_names)
-        scores = _node_scores(request, name, self._healthy_nodes(request, pod))
+        scores = _node_scores(request, name, healthy)
         return "scored", encode_scores(request.node_names, scores)
 
     def read(self, request: ExtenderRequest) -> tuple[PodFacts, Requirements]:

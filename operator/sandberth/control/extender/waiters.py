@@ -22,8 +22,9 @@ _MAX_WAITERS = 50_000
 
 
 def plain_pod_of(pod: PodFacts, requirements: Requirements, node_names: Iterable[str]) -> PlainPod:
-    without_images = replace(requirements, images=())  # They only rank nodes, and would split a backlog into kinds.
-    return PlainPod(without_images, pod.priority, frozenset(map(sys.intern, node_names)), pod.workload)
+    offered = frozenset(map(sys.intern, node_names))
+    # Images only rank nodes, and would split a backlog into many kinds.
+    return PlainPod(replace(requirements, images=(), offered_nodes=offered), pod.priority, pod.workload)
 
 
 @dataclass(slots=True, eq=False)
@@ -72,9 +73,9 @@ class Waiters:
 
     def add(self, pod: PodFacts, plain: PlainPod, rejected: Mapping[Rejection, int]) -> None:
         if group := self._groups.get(plain):
-            # With a set of its own for each, 5,000 waiters on 1,000 nodes would take 160 MB.
+            # With a set of nodes for each, 5,000 waiters on 1,000 nodes would take 160 MB.
             equal = next(iter(group.values()))
-            plain = replace(plain, node_names=equal.plain.node_names)
+            plain = replace(plain, requirements=equal.plain.requirements)
         self._remember(Waiter(pod, plain, rejected, self._state.wall_s()))
 
     def forget(self, uid: str) -> None:

@@ -43,5 +43,5 @@ def _figures(ceiling: Ceiling, waiter: Waiter, fleet: Fleet, parameters: Paramet
         as_text = cores_text if resource is CPU else bytes_text
         usage = as_text(checks[name].before)
         allowed = as_text(checks[name].allowed)
-        lacking += f"; {name} would use {usage} of {resource.name} without it, and its ceiling is {allowed}"
+        lacking += f"; {name} has a ceiling of {allowed}, and its Pods are expected to use {usage}"
     return {"nodes": closest_first[:_EXAMPLES], "lacking": lacking, "percent": parameters.ceiling_percent(resource)}

@@ -6,11 +6,10 @@ changed, and all waiting Pods whenever it has bound one. So it is enough to chan
 
 import asyncio
 import logging
-from dataclasses import replace
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.extender.scorer import Scorer
-from sandberth.control.extender.waiters import Waiter, Waiters
+from sandberth.control.extender.waiters import Waiter, Waiters, plain_pod_of
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.plainpods import closed_nodes
 from sandberth.kube import names
@@ -63,8 +62,8 @@ class Waker:
         state = self._state
         plain = waiter.plain
         if waiter.was_found:
-            all_names = frozenset(node.facts.name for node in state.fleet.nodes.values())
-            plain = replace(plain, node_names=all_names)
+            all_names = (node.facts.name for node in state.fleet.nodes.values())
+            plain = plain_pod_of(waiter.pod, plain.requirements, all_names)
         closed = closed_nodes(state.fleet, plain, self._waiters.kinds(), self._scorer.parameters, state.now_s())
         return len(closed) < len(plain.node_names)
 

@@ -39,6 +39,7 @@ class Requirements:
     images: tuple[str, ...] = ()
     namespace: str = ""
     is_plain: bool = False  # It is no Sandbox, but a Pod that the extender scores.
+    offered_nodes: frozenset[str] | None = None  # For a plain Pod at the ceilings, those that kube-scheduler offers.
     profile: Profile = field(init=False, compare=False)
 
     def __post_init__(self) -> None:

@@ -42,6 +42,9 @@ def _could_take(node: Node, requirements: Requirements, parameters: Parameters, 
     """Return whether a node would be open to the Sandbox once those on it have ended."""
     if node.health.fails_for_all or node.settings.max_sandboxes == 0:
         return False
+    # A plain Pod's volume or anti-affinity may rule out the larger node, which only kube-scheduler knows.
+    if requirements.offered_nodes is not None and node.facts.name not in requirements.offered_nodes:
+        return False
     if node.usage.memory_of_others(now_s) > node.usage_ceiling(MEMORY, parameters):
         return False
     if requirements.constraints.rejection(node.facts) is not None:

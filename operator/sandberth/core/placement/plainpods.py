@@ -23,8 +23,11 @@ class PlainPod:
 
     requirements: Requirements
     priority: int
-    node_names: frozenset[str]  # Those that kube-scheduler offers.
     workload: int = field(compare=False)
+
+    @property
+    def node_names(self) -> frozenset[str]:
+        return self.requirements.offered_nodes or frozenset()
 
 
 def closed_nodes(

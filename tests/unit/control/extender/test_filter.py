@@ -11,7 +11,7 @@ from sandberth.control.extender.server import ExtenderServer
 from sandberth.core.usage.profiles import MEMORY
 from sandberth.kube import names
 from sandberth.kube.resources.poddecoding import convert_pod
-from tests.support.builders import GIB, a_fleet
+from tests.support.builders import GIB, a_fleet, a_node, an_allocatable
 from tests.support.ceilingfilter import CI, FilteredCluster, sized
 from tests.support.extender import Extender, a_pod, body
 
@@ -179,6 +179,15 @@ def test_large_pod_may_cross_the_ceiling_of_a_node_that_is_at_most_a_fifth_used(
     cluster.start("service", "a", **sized({"memory": service}))
 
     assert cluster.start("large", "a", **sized({"memory": "50Gi"}, {"memory": "64Gi"})) == node
+
+
+def test_pod_waits_for_a_larger_node_only_if_kube_scheduler_offers_that_node(cluster):
+    cluster.state.fleet.observe_node(a_node("a", allocatable=an_allocatable(16_000, 16 * GIB)))
+    cluster.start("teacher", "b", **UNLIMITED)
+    cluster.report(each_gib=30)
+
+    assert cluster.start("free", "ab", **UNLIMITED) is None
+    assert cluster.start("pinned", "a", **UNLIMITED) == "a"
 
 
 def test_burst_after_a_pause_does_not_cross_the_ceilings_to_test_an_old_estimate(cluster):

@@ -180,3 +180,15 @@ def test_scheduler_extender_avoids_a_failing_node_unless_it_is_the_only_one(clus
     assert [cluster.ask(a_pod(f"pod-{number}", 20)) for number in range(3)] == [{"b": 10}] * 3
     assert cluster.ask(a_pod("spread", 20, topologySpreadConstraints=spread), "abt") == {"b": 10, "t": 9}
     assert cluster.ask(a_pod("pinned", 20), "a") == {"a": 10}
+
+
+def test_failing_node_that_gets_its_occasional_try_is_scored_like_a_healthy_one(cluster):
+    for name in ("first", "second"):
+        start(cluster, name, "a", {"waiting": {"reason": "ErrImagePull"}})
+    start(cluster, "third", "b", {"running": {}})
+    cluster.show(a_pod("busy", 20, annotations={names.NOMINAL_CPU_ANNOTATION: "4"}, nodeName="b"))
+    cluster.now_s += 3_600
+    cluster.state.fleet.starts.review(cluster.now_s)
+    spread = [{"whenUnsatisfiable": "ScheduleAnyway"}]
+
+    assert cluster.ask(a_pod("spread", 30, topologySpreadConstraints=spread)) == {"a": 1}

@@ -136,5 +136,5 @@ def test_record_of_a_waiter_says_what_it_is_expected_to_use_and_which_node_is_cl
     assert record["decision"]["rejected"] == {"MemoryCeiling": 2}
     assert record["ceilings"]["MemoryCeiling"]["lacking"] == (
         "it is expected to use about 4Gi (learned from 2 similar Pods); "
-        "b would use 55Gi of memory without it, and its ceiling is 51.2Gi"
+        "b has a ceiling of 51.2Gi, and its Pods are expected to use 55Gi"
     )
