@@ -246,9 +246,9 @@ def test_a_windows_pod_gets_no_seccomp_profile() -> None:
 @pytest.mark.parametrize(
     "pod",
     [
-        {"containers": ["text"]},
+        {"initContainers": ["text"]},
         {"containers": [{"name": "main", "securityContext": "text"}]},
-        {"containers": ["text", 5]},
+        {"initContainers": ["text", 5]},
         {"initContainers": "text"},
         {"securityContext": ["text"]},
     ],
