@@ -2,6 +2,8 @@
 
 import json
 import os
+import subprocess
+import sys
 
 import pytest
 
@@ -22,7 +24,9 @@ def own():
     cluster = LocalCluster(f"test-{os.getpid()}-ceilings")
     options = ("--nodes=1", "--node-memory=64Gi", "--kubelets=builtin", "--scheduler-ceilings")
     try:
-        run_command(cluster.kubeconfig, "cluster", "up", "--name", cluster.name, *options)
+        subprocess.run(
+            [sys.executable, "-m", "sandberth", "cluster", "up", "--name", cluster.name, *options], check=True
+        )
         yield cluster
     finally:
         cluster.down()
