@@ -27,5 +27,7 @@ def scheduler_manifest(cluster, *further_components):
         objects = list(yaml.safe_load_all(cluster.kubectl("kustomize", str(overlay)).stdout))
     (pod,) = [each["spec"]["template"]["spec"] for each in objects if each["kind"] == "Deployment"]
     pod["containers"][1]["image"] = kube_scheduler_image(cluster)
+    for container in pod["containers"]:
+        del container["resources"]["requests"]["cpu"]  # On a small host, the control plane's own Pods request it all.
     pod |= on_control_plane(cluster)
     return yaml.safe_dump_all(objects)
