@@ -65,7 +65,7 @@ class CeilingFilter:
             # Only kube-scheduler knows where the other replicas are, and losing redundancy is worse than overshooting.
             # It asks for scores next, and the Pod is counted then.
             return "passed", encode_nodes(open_names)
-        name = self._scorer.reserve_best_node(request, pod, requirements)
+        name = self._scorer.reserve_best_node(request, pod, requirements, healthy=dict.fromkeys(open_names))
         if name is None:
             return "unknown-nodes", encode_nodes(open_names)
         return "scored", encode_nodes([name])

@@ -71,9 +71,9 @@ class Scorer:
         if not self.is_ours(request.pod):
             return "other-scheduler", encode_scores(request.node_names)
         pod, requirements = self.read(request)
-        # This comes first, because a Pod that is a failing node's occasional try closes that node again.
-        healthy = self._healthy_nodes(request, pod)
-        name = self.reserve_best_node(request, pod, requirements)
+        state = self._state
+        healthy = without_failing_nodes(state.fleet, request.node_names, pod.namespace, pod.workload, state.now_s())
+        name = self.reserve_best_node(request, pod, requirements, healthy)
         if name is None:
             return "unknown-nodes", encode_scores(request.node_names)
         scores = _node_scores(request, name, healthy)
@@ -86,8 +86,10 @@ class Scorer:
             constraints = self._constraints(request)
         return pod, requirements_of(pod, constraints)
 
-    def reserve_best_node(self, request: ExtenderRequest, pod: PodFacts, requirements: Requirements) -> str | None:
-        """Count a Pod on the best offered node, and return its name. Raises InvalidRequestError."""
+    def reserve_best_node(
+        self, request: ExtenderRequest, pod: PodFacts, requirements: Requirements, healthy: Collection[str]
+    ) -> str | None:
+        """Count a Pod on the best healthy node, and return its name. Raises InvalidRequestError."""
         state = self._state
         parameters = self.parameters
         with _reading_pod():
@@ -95,7 +97,6 @@ class Scorer:
         placement = PlacementRequest(state.fleet, requirements, parameters, state.rng, state.now_s())
         # If this Pod was scored before, its own reservation must not count against that node.
         self.in_progress.remove(pod.uid)
-        healthy = self._healthy_nodes(request, pod)
         with state.metrics.placement_seconds.time():
             healthy_preferred = [name for name in preferred if name in healthy]
             decision = self._choose(healthy_preferred, healthy, placement)
@@ -116,10 +117,6 @@ class Scorer:
             fields += ["nodeSelector", "affinity"]
         partial_spec = {field: request.spec.get(field) for field in fields}
         return _parse_constraints(msgspec.json.encode(partial_spec))
-
-    def _healthy_nodes(self, request: ExtenderRequest, pod: PodFacts) -> Collection[str]:
-        state = self._state
-        return without_failing_nodes(state.fleet, request.node_names, pod.namespace, pod.workload, state.now_s())
 
     def _choose(self, preferred: list[str], offered: Iterable[str], request: PlacementRequest) -> NodeChoice:
         """Try preferred nodes first, and those with a PreferNoSchedule taint last, as kube-scheduler does.
