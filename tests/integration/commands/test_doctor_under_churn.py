@@ -12,6 +12,7 @@ from sandberth.kube import names
 from tests.integration.support.cli import run_command
 from tests.integration.support.harness import reporter_program, wait_for
 from tests.integration.support.pools import SMALL, Pool
+from tests.integration.support.reports import remove_reports
 
 pytestmark = [pytest.mark.integration, pytest.mark.soak, pytest.mark.timeout(900)]
 RUNS = 20
@@ -71,7 +72,7 @@ def problems(cluster):
 
 
 @pytest.fixture
-def reporter(cluster, operator, tmp_path):
+def reporter(cluster, objects, operator, tmp_path):
     program = reporter_program(
         cluster, tmp_path, "--metrics-host=127.0.0.1", "--metrics-port=0", "--usage=none", "--interval=5"
     )
@@ -81,6 +82,9 @@ def reporter(cluster, operator, tmp_path):
         yield
     finally:
         program.stop()
+        operator.stop()
+        remove_reports(objects)
+        operator.restart()
 
 
 def test_doctor_reports_nothing_false_while_sandboxes_and_pools_come_and_go(cluster, objects, reporter, unique_name):

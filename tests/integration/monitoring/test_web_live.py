@@ -16,6 +16,7 @@ from sandberth.lab.cluster.ports import HeldPorts
 from tests.integration.conftest import NODES
 from tests.integration.support.browser import PHONE, Visitor, chromium, visit
 from tests.integration.support.harness import Objects, OperatorProgram, operator_program, reporter_program, wait_for
+from tests.integration.support.reports import remove_reports
 from tests.integration.support.sandboxes import Sandboxes
 
 pytestmark = pytest.mark.integration
@@ -38,11 +39,6 @@ class Dashboard:
         return text if word in text else ""
 
 
-def reported_sandboxes(objects):
-    reports = (each.get("status", {}).get("report", {}) for each in objects.list("NodeCapacity"))
-    return [line for report in reports for line in report.get("sandboxes", ())]
-
-
 @pytest.fixture(scope="module")
 def dashboard(
     cluster: LocalCluster, objects: Objects, operator: OperatorProgram, tmp_path_factory: pytest.TempPathFactory
@@ -60,11 +56,10 @@ def dashboard(
         program.restart()
         reporter.start()
         yield Dashboard(program, port)
-        # No report follows on the shared nodes, so a Sandbox in the last one would count in all later tests.
-        wait_for(lambda: not reported_sandboxes(objects), 60, "no report lists a Sandbox")
     finally:
         reporter.stop()
         program.kill()
+        remove_reports(objects)
         operator.restart()
 
 

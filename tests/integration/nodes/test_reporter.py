@@ -1,7 +1,7 @@
 """Tests the API reporter on a real API server, with the permissions of its service account.
 
-The operator may or may not be running, so the tests create any NodeCapacity that is missing. They also create the Pods
-of Sandboxes themselves, on a node that accepts no other Pods.
+The operator is stopped, so the tests create any NodeCapacity that is missing. They also create the Pods of Sandboxes
+themselves, on a node that accepts no other Pods.
 """
 
 import signal
@@ -17,9 +17,9 @@ from sandberth.kube.resources.nodecapacity import StoredReport
 from sandberth.kube.resources.reportlines import parse_line
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support.harness import Objects, Program, reporter_program, wait_for
-from tests.integration.support.reports import ReporterSetup
+from tests.integration.support.reports import ReporterSetup, remove_reports
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("no_operator")]
 
 StartReporter = Callable[..., Program]
 GIB = 2**30
@@ -60,8 +60,7 @@ def start_reporter(cluster: LocalCluster, objects: Objects, tmp_path: Path) -> I
 
     yield start
     codes = [program.stop() for program in started]
-    for capacity in objects.list(names.NODECAPACITY_KIND):
-        objects.patch(names.NODECAPACITY_KIND, capacity["metadata"]["name"], {"status": {"report": None}}, status=True)
+    remove_reports(objects)
     assert not any(codes), [program.log.read_text()[-2000:] for program in started]
 
 

@@ -5,6 +5,7 @@ from contextlib import suppress
 from typing import Any
 
 from kubernetes.client.exceptions import ApiException
+from kubernetes.dynamic.exceptions import NotFoundError
 
 from sandberth.kube import names
 from sandberth.kube.resources.nodecapacity import StoredReport
@@ -87,6 +88,17 @@ class ReporterSetup:
         metadata = {"name": name, "namespace": namespace}
         body = {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "metadata": metadata, "spec": spec}
         return uid_of(self.objects.create(body))
+
+
+def remove_reports(objects):
+    """Remove every node's report. An operator that has seen them must be restarted too, as it keeps their usage.
+
+    Otherwise the nodes that a later test adds would be the only ones without a report, and get a penalty.
+    """
+    for capacity in objects.list(names.NODECAPACITY_KIND):
+        with suppress(NotFoundError):
+            no_report = {"status": {"report": None}}
+            objects.patch(names.NODECAPACITY_KIND, capacity["metadata"]["name"], no_report, status=True)
 
 
 def uid_of(item: dict[str, Any] | None) -> str:
