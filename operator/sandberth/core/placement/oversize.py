@@ -1,0 +1,65 @@
+"""Finds out whether a Sandbox is too large for every node that suits it, so that its message can say so.
+
+Each change of that message costs a write. So the answer depends only on what lasts: the nodes' allocatable amounts,
+labels and lasting taints. It ignores their Pods, and whether they are cordoned or ready.
+"""
+
+from collections.abc import Hashable
+from dataclasses import replace
+
+from sandberth.core.nodes.constraints import Constraints, Rejection
+from sandberth.core.placement.fit import Requirements, shortage
+from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.parameters import Parameters
+
+SIZE_BY_REJECTION = {
+    Rejection.OVERCOMMIT: "CPU",
+    Rejection.CPU: "CPU",
+    Rejection.MEMORY: "memory",
+    Rejection.EPHEMERAL_STORAGE: "ephemeral storage",
+}
+_MAX_CACHED = 500  # Each Sandbox with a local volume has constraints of its own.
+
+
+def oversized_resources(fleet: Fleet, requirements: Requirements, parameters: Parameters) -> list[str]:
+    """Return what the suitable nodes have too little of, even when empty. It is nothing if one is large enough."""
+    lacking = set()
+    for node in _empty_nodes(fleet, requirements.constraints):
+        why = shortage(node, requirements, node.overcommit_percent(parameters.overcommit_percent))
+        if why is None:
+            return []
+        if why in SIZE_BY_REJECTION:
+            lacking.add(SIZE_BY_REJECTION[why])
+    return sorted(lacking)
+
+
+def _empty_nodes(fleet: Fleet, constraints: Constraints) -> list[Node]:
+    """Return an empty copy of one suitable node of each size, with the most memory first.
+
+    In a full cluster every retry asks for these, so they are cached until a node changes.
+    """
+    cached = fleet.empty_nodes.get(constraints)
+    if cached is not None:
+        return cached
+    by_size = {_size_of(node): node for node in fleet.nodes.values() if _suits(node, constraints)}
+    copies = [node.with_only(()) for node in by_size.values()]
+    copies.sort(key=lambda node: node.facts.allocatable.memory_bytes, reverse=True)
+    if len(fleet.empty_nodes) >= _MAX_CACHED:
+        fleet.empty_nodes.clear()
+    fleet.empty_nodes[constraints] = copies
+    return copies
+
+
+def _suits(node: Node, constraints: Constraints) -> bool:
+    facts = node.facts
+    if facts.allocatable.cpu_millicores <= 0:
+        return False  # Its kubelet has not said how large it is.
+    if facts.taints:  # Kubernetes also taints a node for as long as it is cordoned or not ready.
+        facts = replace(facts, taints=tuple(taint for taint in facts.taints if taint.is_lasting))
+    return constraints.rejection(facts) is None
+
+
+def _size_of(node: Node) -> Hashable:
+    allocatable = node.facts.allocatable
+    amounts = (allocatable.cpu_millicores, allocatable.memory_bytes, allocatable.ephemeral_storage_bytes)
+    return amounts, allocatable.pods, frozenset(allocatable.extended.items()), node.settings.overcommit_percent
