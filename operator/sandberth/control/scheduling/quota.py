@@ -15,6 +15,7 @@ from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import SandboxSpec
 
+EXCEEDS_WHOLE_QUOTA = "it exceeds the whole quota"
 _AMOUNTS = re.compile(r"requested: (\S+), used: (\S+), limited: (\S+)")
 _NAME = re.compile(r"exceeded quota: ([a-z0-9][-a-z0-9.]*), requested: ")
 
@@ -47,6 +48,24 @@ def is_already_exceeded(message: str) -> bool:
     """Return whether a quota error shows more usage than the quota allows, as after the quota was lowered."""
     _, free = _parse(message)
     return any(amount < 0 for amount in free.values())
+
+
+def whole_quota_remark(message: str) -> str:
+    """Return words for a quota error whose Pod would not fit even if nothing else used the quota, or "".
+
+    They must go before the error, because a new leader parses its amounts from the end of the Sandbox's condition.
+    """
+    found = _AMOUNTS.search(message)
+    if found is None:
+        return ""
+    requested, _, hard = map(_quantities, found.groups())
+    try:
+        exceeded = [key for key in requested if key in hard and _amount(key, requested[key]) > _amount(key, hard[key])]
+    except QuantityError:
+        return ""
+    if not exceeded:
+        return ""
+    return f"{EXCEEDS_WHOLE_QUOTA} for {' and '.join(exceeded)}, so request less or have the quota raised"
 
 
 def quota_name(message: str) -> str:

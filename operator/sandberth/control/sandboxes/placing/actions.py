@@ -5,6 +5,7 @@ from enum import Enum, auto
 from math import inf
 from typing import Any
 
+from sandberth.control.scheduling.quota import whole_quota_remark
 from sandberth.control.scheduling.warmstart import Hit
 from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
@@ -113,4 +114,6 @@ Action = Claim | Create | CreateUnbound | Bind | Replace | ReplaceForFlags | Rep
 
 def rejected(reason: PlacedReason, message: str, requirements: Requirements | None) -> Wait:
     """Return the wait of a Sandbox whose Pod the API server has rejected, or would reject."""
+    if reason is PlacedReason.QUOTA_EXCEEDED and (remark := whole_quota_remark(message)):
+        message = f"{remark}: {message}"
     return Wait(reason, message, Until.NEW_BACKOFF, retry_seconds=inf, requirements=requirements)

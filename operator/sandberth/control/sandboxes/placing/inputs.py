@@ -79,6 +79,7 @@ class QueueInputs:
     waiting_reason: str = ""  # The reason in its status, if it is Pending.
     waited_seconds: float = 0.0
     quota_rejection: str | None = None  # What the API server told the Sandboxes that are ahead of it.
+    equal_quota_rejection: str = ""  # What it has last told one that has the same demand.
     has_equal_ahead: bool = False  # A Sandbox with the same requirements waits for a node ahead of it.
     kept: frozenset[str] = frozenset()  # The UIDs of the nodes that it must leave to Sandboxes ahead of it.
     priority_problem: str = ""  # Why the queue cannot be ordered by PriorityClass.

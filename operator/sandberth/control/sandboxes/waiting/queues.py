@@ -92,6 +92,9 @@ class WaitQueues:
             return None
         return self.for_quota.rejection_ahead(work.ticket, quota_demand(work.sandbox.spec))
 
+    def equal_quota_rejection(self, work: Work) -> str:
+        return self.for_quota.last_rejection(work.sandbox.namespace, quota_demand(work.sandbox.spec))
+
     def wait_behind_for_quota(self, work: Work) -> float:
         """Queue a Sandbox behind others that wait for quota, and pause it. Return for how many seconds."""
         self.for_quota.add_behind(work.ticket, quota_demand(work.sandbox.spec))

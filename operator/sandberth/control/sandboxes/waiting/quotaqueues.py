@@ -80,6 +80,11 @@ class QuotaQueues:
         blocker, _ = self._look_ahead(ticket, demand)
         return None if blocker is None else blocker.message
 
+    def last_rejection(self, namespace: str, demand: QuotaDemand) -> str:
+        """Return the last rejection of a group, or "" if it has not tried yet, and so may have another's message."""
+        group = self._groups.get(namespace, {}).get(demand)
+        return "" if group is None or group.rejected_s == -inf else group.message
+
     def add_behind(self, ticket: Ticket, demand: QuotaDemand) -> None:
         """Queue a Sandbox behind the groups that must try first, and retry those."""
         blocker, outdated = self._look_ahead(ticket, demand)
