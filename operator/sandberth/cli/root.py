@@ -14,7 +14,6 @@ import typer
 from sandberth import __version__
 from sandberth.cli import completion, version
 from sandberth.cli.common.helppages import Command, Group
-from sandberth.cli.common.output import one_line
 from sandberth.cli.components import operator, reporter, scores
 from sandberth.cli.dashboard import command as dashboard
 from sandberth.cli.doctor import command as doctor
@@ -24,6 +23,7 @@ from sandberth.cli.lab import bench, cluster, demo, simulate
 from sandberth.cli.sandboxes import access, lifecycle, listing, run, wait
 from sandberth.cli.sandboxes.program import ProgramCommand
 from sandberth.core.errors import SandberthError
+from sandberth.core.wording import one_line
 
 app = typer.Typer(
     name="sandberth",

@@ -5,9 +5,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from sandberth import __version__
-from sandberth.cli.common.output import Column, Output, OutputOption, one_line, print_answer
+from sandberth.cli.common.output import Column, Output, OutputOption, print_answer
 from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfig, ask
 from sandberth.core.errors import SandberthError
+from sandberth.core.wording import one_line
 from sandberth.kube import names
 
 if TYPE_CHECKING:

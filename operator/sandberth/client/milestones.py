@@ -212,6 +212,17 @@ class Snapshot:
         return observed >= generation
 
 
+def obstacle_of(status: SandboxStatus) -> tuple[str, str]:
+    """Return the reason and the message for which a Sandbox has no node or is not ready, or empty ones."""
+    if not status.conditions:
+        return "no status from the operator yet", ""
+    for kind in (names.SandboxCondition.PLACED, names.SandboxCondition.READY):
+        condition = status.condition(kind)
+        if condition is not None and not _is_true(condition):
+            return condition.reason, condition.message
+    return "", ""
+
+
 def _is_true(condition: Condition | None) -> bool:
     return condition is not None and condition.status == "True"
 

@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 import pytest
 
-from sandberth.cli.doctor.checks import pools, waiting
+from sandberth.cli.common.fixes import FIXES
+from sandberth.cli.doctor.checks import pools
 from sandberth.cli.inspection.analysis.wording import BLOCKED_UNTIL
 from sandberth.control.pools import controller
 from sandberth.control.telemetry import redaction
@@ -67,8 +68,8 @@ PLACES = {
             ),
         },
     ),
-    "_FIXES in cli/doctor/checks/waiting.py": Place(
-        waiting._FIXES,
+    "FIXES in cli/common/fixes.py": Place(
+        FIXES,
         {
             "It does not wait.": "Placed",
             "The default fix, `explain`, shows what each node lacks.": "NoEligibleNode NodesRefused Unschedulable",

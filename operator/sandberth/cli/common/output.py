@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
+from sandberth.core.wording import printable
+
 if TYPE_CHECKING:
     from rich.console import Console
 
@@ -59,18 +61,6 @@ class Styled(NamedTuple):
 
 Cell = str | Styled | None
 """A table cell. None means that the value is unknown, and is shown as a dash."""
-
-
-def printable(text: str) -> str:
-    """Return the text with control characters escaped, including line breaks."""
-    if text.isprintable():
-        return text
-    return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
-
-
-def one_line(text: str) -> str:
-    """Return the text as one printable line."""
-    return printable(" ".join(text.splitlines()))
 
 
 def console() -> "Console":

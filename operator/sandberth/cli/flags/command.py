@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from sandberth.cli.common.helppages import Command, Group
-from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer, printable
+from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer
 from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfig, NoAnswer, ask
+from sandberth.core.wording import printable
 from sandberth.kube import names
 
 if TYPE_CHECKING:

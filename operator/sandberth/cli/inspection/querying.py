@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, TypeVar
 
 import typer
 
-from sandberth.cli.common.output import one_line
 from sandberth.cli.common.question import ask
+from sandberth.core.wording import one_line
 
 if TYPE_CHECKING:
     from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot

@@ -7,12 +7,12 @@ import typer
 
 from sandberth.cli.common.checking import checked_by
 from sandberth.cli.common.labels import labels_of
-from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, one_line, print_answer, table_lines
+from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer, table_lines
 from sandberth.cli.common.question import Context, Kubeconfig, OperatorNamespace
 from sandberth.cli.inspection.querying import query_snapshot
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
 from sandberth.core.usage.profiles import CPU
-from sandberth.core.wording import counted
+from sandberth.core.wording import counted, one_line
 from sandberth.kube import names
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ import typer
 
 from sandberth.cli.common.checking import checked_by
 from sandberth.cli.common.durations import duration_seconds
-from sandberth.cli.common.output import one_line
 from sandberth.cli.common.question import hints
 from sandberth.cli.sandboxes.listing import name_of
+from sandberth.core.wording import one_line
 
 if TYPE_CHECKING:
     from sandberth.client import AsyncClient
@@ -56,6 +56,7 @@ def with_client(
     handler.setFormatter(_Note())
     logging.basicConfig(handlers=[handler])
     logging.getLogger("sandberth.cli.sandboxes.shell").setLevel(logging.WARNING if quiet else logging.INFO)
+    logging.getLogger("sandberth.client.longwaits").setLevel(logging.ERROR)  # `wait_for_start` says it sooner.
     received: list[int] = []
 
     def interrupt(number: int, task: "asyncio.Future[int | None]") -> None:

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from sandberth.cli.common.durations import duration_seconds
-from sandberth.cli.common.output import one_line
 from sandberth.cli.common.question import Context, Kubeconfig, Namespace
 from sandberth.cli.sandboxes.connected import Timeout, with_client
 from sandberth.cli.sandboxes.listing import QUALIFIED, name_of
+from sandberth.core.wording import one_line
 
 if TYPE_CHECKING:
     from sandberth.client import AsyncClient, AsyncSandbox

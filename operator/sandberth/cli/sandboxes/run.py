@@ -1,5 +1,6 @@
 """`sandberth run`: runs a program in a new Sandbox."""
 
+import math
 import os
 from collections.abc import Mapping
 from enum import StrEnum
@@ -10,13 +11,13 @@ import typer
 from sandberth.cli.common.checking import checked_by
 from sandberth.cli.common.durations import duration_seconds
 from sandberth.cli.common.labels import NodeSelector, Tolerations, labels_of, tolerations_of
-from sandberth.cli.common.output import one_line
 from sandberth.cli.common.question import Context, Kubeconfig, Namespace
 from sandberth.cli.sandboxes.arguments import copy_of, cpu_of, memory_of, variables_of
 from sandberth.cli.sandboxes.connected import Timeout, with_client
 from sandberth.cli.sandboxes.program import Env, Stdin, Tty, usable_tty, workdir_of
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import whole_bytes
+from sandberth.core.wording import one_line
 from sandberth.kube import defaults
 from sandberth.kube.names import Network
 
@@ -25,9 +26,10 @@ if TYPE_CHECKING:
 
 _PullPolicy = Literal["Always", "IfNotPresent", "Never"]
 
-# With --detach --rm, a finished Sandbox is deleted after this delay. `sandberth run` still waits for the program to
-# start, and would report an error if a short program's Sandbox were already gone.
-_DETACHED_TTL_SECONDS = 5
+# Even with --detach, `sandberth run` waits for the program to start. It would report an error if a short program's
+# Sandbox were already gone.
+_MIN_TTL_SECONDS = 5
+_MAX_TTL_HOURS = 365 * 24  # The CRD allows no more.
 _OWN_FAILURE = 125  # Like docker, exit with 125 if Sandberth fails, to differ from the program's exit codes.
 _PULL_POLICIES: Final[Mapping[str, _PullPolicy]] = {
     "always": "Always",
@@ -58,6 +60,13 @@ def _keep_alive_seconds(text: str) -> float:
     return duration_seconds(text)
 
 
+def _ttl_seconds(text: str) -> int:
+    seconds = 0 if text == "0" else duration_seconds(text, most_hours=_MAX_TTL_HOURS)
+    if seconds < _MIN_TTL_SECONDS:
+        raise typer.BadParameter(f"give at least {_MIN_TTL_SECONDS}s, so that this command can see the program's end")
+    return math.ceil(seconds)
+
+
 def _checked_limit(memory_limit: str, memory: str) -> str:
     if whole_bytes(memory_limit) < whole_bytes(memory):
         raise typer.BadParameter(f"--memory-limit must be at least --memory, which is {memory}")
@@ -83,6 +92,14 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
     keep: Annotated[bool, typer.Option("--keep", help="Keep the Sandbox afterwards.")] = False,
     remove: Annotated[bool, typer.Option("--rm", help="Delete the Sandbox afterwards, even with --detach.")] = False,
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Print the name once it runs, and leave it.")] = False,
+    ttl: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DURATION",
+            callback=lambda text: None if text is None else checked_by(_ttl_seconds)(text),
+            help=f"With --detach or --keep, delete it this long after its end: 1h; at least {_MIN_TTL_SECONDS}s.",
+        ),
+    ] = None,
     env: Env = None,
     cpu: Annotated[str, typer.Option("--cpu", "--cpus", callback=cpu_of, help="CPUs: 2, 0.5, 500m.")] = defaults.CPU,
     memory: Annotated[
@@ -172,7 +189,9 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
         ),
     ] = None,
     start_timeout: Timeout = "5m",
-    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not print the size and why it waits.")] = False,
+    quiet: Annotated[
+        bool, typer.Option("--quiet", "-q", help="Do not print the size, or why it waits or starts cold.")
+    ] = False,
     namespace: Namespace = None,
     kubeconfig: Kubeconfig = None,
     context: Context = None,
@@ -198,6 +217,10 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
         )
     if keep and remove:
         raise typer.BadParameter("give either --keep or --rm")
+    if ttl is not None and remove:
+        raise typer.BadParameter("give either --ttl or --rm")
+    if ttl is not None and not (keep or detach):
+        raise typer.BadParameter("--ttl needs --detach or --keep, because the Sandbox is otherwise deleted at its end")
     if keep_alive and (keep or detach):
         raise typer.BadParameter("--keep-alive would delete the Sandbox that --keep or --detach leaves")
     fields: SandboxFields = {"image": image.strip(), "cpu": cpu, "memory": memory, "recovery": "Never"}
@@ -222,7 +245,9 @@ def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
     if not (keep or detach):
         fields["keep_alive"] = (_keep_alive_seconds(keep_alive) if keep_alive else defaults.KEEP_ALIVE_SECONDS) or None
     elif remove:
-        fields["ttl_seconds_after_finished"] = _DETACHED_TTL_SECONDS
+        fields["ttl_seconds_after_finished"] = _MIN_TTL_SECONDS
+    elif ttl is not None:
+        fields["ttl_seconds_after_finished"] = _ttl_seconds(ttl)
     options = RunOptions(
         name=name,
         fields=fields,

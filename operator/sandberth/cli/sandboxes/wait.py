@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from sandberth.cli.common.durations import duration_seconds
-from sandberth.cli.common.output import printable
 from sandberth.cli.common.question import Context, Kubeconfig, Namespace, NoAnswer, ask
 from sandberth.cli.sandboxes.connected import Timeout
 from sandberth.cli.sandboxes.goals import Goal, verdict
 from sandberth.cli.sandboxes.listing import QUALIFIED, name_of, state_text
+from sandberth.core.wording import printable
 from sandberth.kube.names import Phase
 
 if TYPE_CHECKING:

@@ -116,6 +116,11 @@ def test_run_command_separates_its_own_options_from_those_of_the_container_comma
         ("run --exec image -- --version", "skip the image's entrypoint"),
         ("run -d --keep-alive 1m image", "would delete"),
         ("run --keep-alive 1s image", "at least 3s"),
+        ("run --ttl 1h image", "needs --detach or --keep"),
+        ("run -d --rm --ttl 1h image", "either --ttl or --rm"),
+        ("run -d --ttl 4s image", "at least 5s"),
+        ("run -d --ttl 0 image", "at least 5s"),
+        ("run -d --ttl= image", "not a duration"),
         ("run --memory-limit 256m image", "at least --memory, which is 512Mi"),
         ("run --pull sometimes image", "must be Always, IfNotPresent or Never"),
         ("exec -w work box ls", "absolute"),
@@ -155,6 +160,20 @@ def test_run_command_knows_which_option_limits_the_memory(monkeypatch, line, lim
     CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
 
     assert seen == [limit]
+
+
+@pytest.mark.parametrize(
+    ("options", "seconds"), [("-d", None), ("-d --rm", 5), ("-d --ttl 48h", 172_800), ("--keep --ttl 5.5", 6)]
+)
+def test_run_command_sets_a_ttl_in_whole_seconds(monkeypatch, options, seconds):
+    seen = {}
+    monkeypatch.setattr(running, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
+
+    CliRunner().invoke(app, ["run", *options.split(), "image"], catch_exceptions=False)
+
+    assert seen["image"] == "image"
+    assert seen.get("ttl_seconds_after_finished") == seconds
 
 
 @pytest.mark.parametrize(("line", "wanted"), [("image", False), ("--allow-privilege-escalation image", True)])

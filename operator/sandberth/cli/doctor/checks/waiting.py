@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from datetime import datetime
 
+from sandberth.cli.common.fixes import FIXES
 from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.cli.doctor.checks.objects import skipped
@@ -14,16 +15,6 @@ from sandberth.kube.resources.sandbox import LONG_WAIT_SECONDS, WAITS_FOR_POD
 
 LONG_SECONDS = 60
 _UNSEEN = "not seen"
-_FIXES: dict[str, str] = {
-    PlacedReason.QUOTA_EXCEEDED: "raise the namespace's ResourceQuota, or delete Sandboxes in it",
-    PlacedReason.REFUSED_BY_POLICY: "correct the Sandbox, or the policy, webhook or permission that the message names",
-    PlacedReason.INVALID_POD: "correct the Sandbox's spec: kubectl edit sandbox",
-    PlacedReason.POD_NAME_TAKEN: "an unrelated Pod has that name: delete it, or rename the Sandbox",
-    PlacedReason.SCHEDULING_GATED: "ask the controller that owns the gate, such as Kueue, why it holds the Pod back",
-    PlacedReason.INTERNET_NOT_ALLOWED: "enable Internet for the namespace as the message says, or use Isolated",
-    PlacedReason.NETWORK_POLICY_MISSING: "the message says why; see also the findings about permissions",
-    PlacedReason.SUSPENDED: "it was resumed; if this lasts, find out why its last Pod does not end: kubectl get pods",
-}
 
 
 def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding]:
@@ -52,7 +43,7 @@ def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding
             continue
         message = condition_of(sandbox, "Placed").get("message")
         longest = f"the longest {namespace}/{name} ({seconds:.0f} s): {message}"
-        fix = _FIXES.get(reason) or f"sandberth explain sandbox/{name} -n {namespace}"
+        fix = FIXES.get(reason) or f"sandberth explain sandbox/{name} -n {namespace}"
         yield warning(check, f"{subject} Pending for over a minute, {reason}; {longest}", fix)
     slow_starts = [each for each in sandboxes if _starting_seconds(each, now) > LONG_WAIT_SECONDS]
     if slow_starts:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from sandberth.cli.inspection.analysis.obstacles import LARGER_NODE_REMEDY, Obstacle, ceiling_remedy
 from sandberth.control.scheduling.explanation import EXCEEDS_SOME_NODES, quoted_estimate
-from sandberth.core.placement.ceilings import active_ceilings
+from sandberth.core.placement.ceilings import Ceiling, active_ceilings
 from sandberth.core.placement.parameters import Parameters
 from sandberth.kube.names import SandboxCondition
 from sandberth.kube.resources.sandbox import Sandbox
@@ -33,11 +33,14 @@ def recorded_ceilings(sandbox: Sandbox, parameters: Parameters, computed: Sequen
         estimate = quoted_estimate(placed.message, ceiling)
         if not count or not estimate:
             continue
-        if EXCEEDS_SOME_NODES in estimate:
-            remedy = LARGER_NODE_REMEDY
-        else:
-            percent = parameters.ceiling_percent(ceiling.resource)
-            remedy = ceiling_remedy(ceiling, percent, awaited="the expected usage to fall")
+        remedy = recorded_remedy(ceiling, estimate, parameters)
         nodes = examples.get(ceiling.rejection, ())
         found.append(Obstacle(ceiling.rejection, count, nodes, estimate, estimate, remedy))
     return found
+
+
+def recorded_remedy(ceiling: Ceiling, estimate: str, parameters: Parameters) -> str:
+    if EXCEEDS_SOME_NODES in estimate:
+        return LARGER_NODE_REMEDY
+    percent = parameters.ceiling_percent(ceiling.resource)
+    return ceiling_remedy(ceiling, percent, awaited="the expected usage to fall")

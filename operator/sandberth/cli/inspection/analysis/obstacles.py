@@ -48,11 +48,11 @@ def obstacles(
         lacks = [(lack(node, requirements, parameters), natural(node.facts.name), node.facts.name) for node in nodes]
         lacks.sort(key=lambda each: (each[0].distance, each[1]))
         nearest, _, name = lacks[0]
-        remedy = nearest.remedy or _REMEDIES[reason].format(node=name)
+        remedy = nearest.remedy or REMEDIES[reason].format(node=name)
         if nearest.amount == inf:
             remedy = "check the name of the resource, or add a node or a driver that provides it"
         elif nearest.never_fits and not nearest.remedy:
-            remedy = _TOO_LARGE + (_MORE_OVERCOMMIT if reason is Rejection.OVERCOMMIT else "")
+            remedy = TOO_LARGE + (_MORE_OVERCOMMIT if reason is Rejection.OVERCOMMIT else "")
         examples = tuple(example for _, _, example in lacks[:_EXAMPLES])
         lacking = nearest.text and f"{name} {nearest.text}"
         rounded = f"{name} {nearest.rounded_text}" if nearest.rounded_text else lacking
@@ -205,7 +205,7 @@ def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) ->
     taints = requirements.constraints.untolerated_taints(node.facts)
     lasting = [taint for taint in taints if taint.is_lasting]
     if lasting:
-        remedy = _REMEDIES[Rejection.TAINTED]
+        remedy = REMEDIES[Rejection.TAINTED]
     elif any(taint.marks_start for taint in taints):
         remedy = "the node is still starting: wait until the taint is removed, or check its drivers"
     else:
@@ -257,10 +257,10 @@ _LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
     Rejection.OPERATING_SYSTEM: _operating_system,
     Rejection.HOST_PORT: _ports,
 }
-_FREE_CAPACITY = "wait for a Sandbox or another Pod on such a node to end, add a node, or request less"
+FREE_CAPACITY = "wait for a Sandbox or another Pod on such a node to end, add a node, or request less"
 _MORE_OVERCOMMIT = "; or raise best-of-k-max-overcommit (sandberth flags)"
-_TOO_LARGE = "request less, or add a larger node: even an empty one is too small"
-_REMEDIES: Mapping[Rejection, str] = {
+TOO_LARGE = "request less, or add a larger node: even an empty one is too small"
+REMEDIES: Mapping[str, str] = {
     Rejection.NODE_NOT_READY: "the node must become Ready: kubectl describe node {node}",
     Rejection.CORDONED: "kubectl uncordon {node}",
     Rejection.DISABLED: "remove spec.unschedulable from the NodeCapacity {node}",
@@ -272,11 +272,11 @@ _REMEDIES: Mapping[Rejection, str] = {
     Rejection.OPERATING_SYSTEM: "add a node with that operating system, or set podTemplate.spec.os.name",
     Rejection.VOLUME: "the Sandbox's volume can be mounted only on other nodes: free capacity there",
     Rejection.EXCLUDED: "such a node is retried when it changes, and with backoff",
-    Rejection.OVERCOMMIT: _FREE_CAPACITY + _MORE_OVERCOMMIT,
-    Rejection.CPU: _FREE_CAPACITY,
-    Rejection.MEMORY: _FREE_CAPACITY,
-    Rejection.EPHEMERAL_STORAGE: _FREE_CAPACITY,
-    Rejection.EXTENDED: _FREE_CAPACITY,
+    Rejection.OVERCOMMIT: FREE_CAPACITY + _MORE_OVERCOMMIT,
+    Rejection.CPU: FREE_CAPACITY,
+    Rejection.MEMORY: FREE_CAPACITY,
+    Rejection.EPHEMERAL_STORAGE: FREE_CAPACITY,
+    Rejection.EXTENDED: FREE_CAPACITY,
     Rejection.PODS: "a Pod on such a node must end, or its kubelet allow more (maxPods)",
     Rejection.HOST_PORT: "the Pod that has the port must end, or ask for another port",
     Rejection.STARTING: "wait for those Sandboxes to start, or raise maxStarting of the NodeCapacity {node}",

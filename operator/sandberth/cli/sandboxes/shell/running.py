@@ -13,7 +13,9 @@ from sandberth.client import AsyncClient, AsyncSandbox, Exit, Phase, SandberthEr
 from sandberth.client.fields import literal
 from sandberth.client.files.paths import local_source, remote_path
 from sandberth.client.tasks import cancel, finish
+from sandberth.control.sandboxes.reconcile.remarks import cold_start_reason
 from sandberth.kube.defaults import IDLE
+from sandberth.kube.names import SandboxCondition
 
 LOG = logging.getLogger(__name__)
 _NOT_STARTED = (Phase.PENDING, Phase.STARTING)
@@ -131,6 +133,9 @@ def _in_workdir(options: RunOptions) -> Sequence[str]:
 async def _prepare(sandbox: AsyncSandbox, options: RunOptions) -> Exit | None:
     """Wait for the Sandbox to start and upload the --copy files. Return how its program ended, or None if it runs."""
     ended = await wait_for_start(sandbox, options.start_seconds)
+    placed = sandbox.status.condition(SandboxCondition.PLACED)
+    if placed is not None and (missed_pool := cold_start_reason(placed.message)):
+        LOG.info("cold start, not from %s", missed_pool)
     if ended and _NO_COPY in ended.message:
         raise SandberthError(f"the Sandbox's status showed its start over {_SILENT_SECONDS} s late; check the operator")
     if ended and (options.sleeps or options.copies):

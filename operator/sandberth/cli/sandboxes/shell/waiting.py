@@ -6,8 +6,9 @@ import time
 from contextlib import suppress
 
 from sandberth.client import AsyncSandbox, Exit, SandboxError, SandboxFailed, SandboxNotReady
+from sandberth.client.milestones import obstacle_of
 from sandberth.client.tasks import cancel
-from sandberth.kube.names import ReadyReason, SandboxCondition
+from sandberth.kube.names import ReadyReason
 
 LOG = logging.getLogger(__name__)
 _POLL_SECONDS = 0.05
@@ -25,7 +26,7 @@ async def wait_for_start(sandbox: AsyncSandbox, seconds: float) -> Exit | None:
     began = time.monotonic()
     try:
         while not (await asyncio.wait([waiting], timeout=_POLL_SECONDS))[0]:
-            reason, message = _obstacle(sandbox)
+            reason, message = obstacle_of(sandbox.status)
             # Give up on a failed image pull, unless it only hit the kubelet's temporary rate limit ("QPS exceeded").
             if reason == ReadyReason.IMAGE_PULL_FAILED and "QPS exceeded" not in message:
                 text = f"cannot pull its image; check the name, and that the nodes can reach it: {message}"
@@ -50,11 +51,3 @@ async def wait_for_start(sandbox: AsyncSandbox, seconds: float) -> Exit | None:
     finally:
         await cancel(waiting)
     return None
-
-
-def _obstacle(sandbox: AsyncSandbox) -> tuple[str, str]:
-    for kind in (SandboxCondition.PLACED, SandboxCondition.READY):
-        condition = sandbox.status.condition(kind)
-        if condition is not None and condition.status != "True":
-            return condition.reason, condition.message
-    return "" if sandbox.status.conditions else "no status from the operator yet", ""

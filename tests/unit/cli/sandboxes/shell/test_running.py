@@ -13,6 +13,7 @@ import pytest
 
 from sandberth.cli.sandboxes.shell import running
 from sandberth.client.exits import Exit
+from sandberth.kube.resources.sandbox import SandboxStatus
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the test needs sh")
 
@@ -75,7 +76,8 @@ async def test_detached_command_starts_after_an_upload_that_outlasts_its_patienc
     async def wait(*_, **__):
         pass
 
-    sandbox = SimpleNamespace(name="box", wait=wait, exec=execute, files=SimpleNamespace(upload=upload))
+    files = SimpleNamespace(upload=upload)
+    sandbox = SimpleNamespace(name="box", status=SandboxStatus(), wait=wait, exec=execute, files=files)
     async with container(options) as process, AsyncExitStack() as stack:
         await running._leave(sandbox, options, await running._prepare(sandbox, options))
 

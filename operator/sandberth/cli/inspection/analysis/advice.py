@@ -1,0 +1,49 @@
+"""Says what would help a waiting Sandbox from its status alone, for a user who may not read the nodes."""
+
+from typing import NamedTuple
+
+from sandberth.cli.common.fixes import FIXES
+from sandberth.cli.inspection.analysis.ceilings import recorded_remedy
+from sandberth.cli.inspection.analysis.explanation import Explanation
+from sandberth.cli.inspection.analysis.obstacles import FREE_CAPACITY, REMEDIES, TOO_LARGE
+from sandberth.control.scheduling.explanation import EXCEEDS_ALL_NODES, quoted_estimate
+from sandberth.control.scheduling.quota import EXCEEDS_WHOLE_QUOTA
+from sandberth.core.placement.ceilings import CEILINGS
+from sandberth.core.placement.oversize import SIZE_BY_REJECTION
+from sandberth.core.placement.parameters import Parameters
+from sandberth.kube.names import WAITS_FOR_NODE, PlacedReason, SandboxCondition
+
+_BEYOND_QUOTA = "request less, or raise the namespace's ResourceQuota: even an unused one is too small"
+
+
+class Advice(NamedTuple):
+    reason: str
+    remedy: str
+
+
+def general_advice(answer: Explanation) -> list[Advice]:
+    """Return a remedy for each reason for which the operator has rejected nodes, or else for the reason to wait."""
+    status = answer.sandbox.status
+    placed = status.condition(SandboxCondition.PLACED)
+    reason = answer.placed_reason
+    if not answer.waits or placed is None or reason is None:
+        return []
+    if reason == PlacedReason.QUOTA_EXCEEDED and placed.message.startswith(EXCEEDS_WHOLE_QUOTA):
+        return [Advice(reason, _BEYOND_QUOTA)]
+    if reason not in WAITS_FOR_NODE:
+        return [Advice(reason, FIXES[reason])] if reason in FIXES else []
+
+    rejected = {} if status.placement is None else status.placement.rejected
+    most_frequent_first = sorted(rejected, key=lambda why: -rejected[why])
+    found = [Advice(why, remedy) for why in most_frequent_first if (remedy := _remedy(why, placed.message))]
+    return found or [Advice(reason, FREE_CAPACITY)]  # The cluster has no nodes, or kube-scheduler has found none.
+
+
+def _remedy(rejection: str, message: str) -> str:
+    """Return "" for a rejection that only a newer operator knows."""
+    if rejection in SIZE_BY_REJECTION and EXCEEDS_ALL_NODES in message:
+        return TOO_LARGE
+    for ceiling in CEILINGS:
+        if ceiling.rejection == rejection:
+            return recorded_remedy(ceiling, quoted_estimate(message, ceiling), Parameters())
+    return REMEDIES.get(rejection, "").format(node="NODE")

@@ -1,0 +1,79 @@
+"""Warns of Sandboxes that are slow to start, because a wait for quota or for a node otherwise looks like a hang."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from math import inf
+
+from sandberth.client.milestones import Milestone, Snapshot, obstacle_of
+from sandberth.client.watching import SharedWatch
+from sandberth.core.wording import one_line
+
+LOG = logging.getLogger(__name__)
+_CHECK_SECONDS = 30.0
+_QUIET_SECONDS = 300.0  # A batch of thousands often waits for one reason.
+_OUTAGE = "the API server cannot be watched"
+
+
+class LongWaits:
+    """Checks each wait of one client regularly, and remembers the reasons of which it has warned."""
+
+    def __init__(self, shared_watch: SharedWatch) -> None:
+        self._shared_watch = shared_watch
+        self._warned_at: dict[str, float] = {}
+
+    @contextmanager
+    def checking(self, current: Callable[[], Snapshot], until: Milestone) -> Iterator[None]:
+        loop = asyncio.get_running_loop()
+        began_at = loop.time()
+        timer: asyncio.TimerHandle
+
+        def check() -> None:
+            nonlocal timer
+            timer = loop.call_later(_CHECK_SECONDS, check)
+            snapshot = current()
+            if until != "finished" or _waits_for_node(snapshot):  # A program may run for as long as it likes.
+                self._warn(snapshot, began_at, loop.time())
+
+        timer = loop.call_later(_CHECK_SECONDS, check)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+    def _warn(self, snapshot: Snapshot, began_at: float, now: float) -> None:
+        reason, message = obstacle_of(snapshot.status)
+        if self._shared_watch.last_error is not None:  # The Sandbox may have started unseen.
+            reason, message = _OUTAGE, self._shared_watch.last_error
+        if not reason or now - self._warned_at.get(reason, -inf) < _QUIET_SECONDS:
+            return
+        self._warned_at[reason] = now
+        why = one_line(f"{reason}: {message}" if message else reason)
+        LOG.warning("Sandbox %s/%s has waited for %.0f s: %s", snapshot.namespace, snapshot.name, now - began_at, why)
+
+
+def _waits_for_node(snapshot: Snapshot) -> bool:
+    return not snapshot.is_placed() and not snapshot.is_suspended
+
+
+class _LastResort(logging.Handler):
+    """Prints to standard error if the program has no handler of its own.
+
+    Python would do that by itself, but for the package's NullHandler, which hides the warnings of each single Sandbox.
+    """
+
+    def emit(self, record: logging.LogRecord) -> None:
+        others = (each for each in _handlers_of(LOG) if each is not self)
+        is_unconfigured = all(isinstance(each, logging.NullHandler) for each in others)
+        if is_unconfigured and logging.lastResort is not None:
+            logging.lastResort.handle(record)
+
+
+def _handlers_of(logger: logging.Logger) -> Iterator[logging.Handler]:
+    yield from logger.handlers
+    if logger.propagate and logger.parent is not None:
+        yield from _handlers_of(logger.parent)
+
+
+LOG.addHandler(_LastResort())

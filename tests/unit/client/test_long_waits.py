@@ -1,0 +1,100 @@
+"""Tests when the client warns of a Sandbox that does not start, and where the warning goes."""
+
+import asyncio
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from sandberth.client.longwaits import LongWaits
+from sandberth.client.milestones import Snapshot
+from tests.support.client_objects import a_sandbox
+from tests.support.virtualtime import in_virtual_time
+
+RUNNING = Snapshot(a_sandbox(phase="Running", ready=True))
+
+
+def waiting(reason, message="why", *, kind="Placed"):
+    body = a_sandbox(phase="Pending", ready=True)
+    (condition,) = [each for each in body["status"]["conditions"] if each["type"] == kind]
+    condition |= {"status": "False", "reason": reason, "message": message}
+    body["spec"]["suspended"] = reason == "Suspended"
+    return Snapshot(body)
+
+
+def a_client(watch_error=None):
+    return LongWaits(SimpleNamespace(last_error=watch_error))
+
+
+async def wait(client, snapshot, seconds, until="ready"):
+    with client.checking(lambda: snapshot, until):
+        await asyncio.sleep(seconds)
+
+
+@in_virtual_time
+async def test_wait_is_silent_for_30_seconds_and_then_gives_the_reason_in_one_line(caplog):
+    client = a_client()
+    snapshot = waiting("QuotaExceeded", "it is\nfull\x1b")
+
+    await wait(client, snapshot, 29)
+    await asyncio.sleep(60)
+    assert caplog.messages == []
+
+    await wait(client, snapshot, 31)
+    assert caplog.messages == ["Sandbox default/box has waited for 30 s: QuotaExceeded: it is full\\x1b"]
+
+
+@pytest.mark.parametrize(("watch_error", "lines"), [(None, 4), ("connection refused", 2)])
+@in_virtual_time
+async def test_large_batch_warns_of_each_reason_once_in_five_minutes(caplog, watch_error, lines):
+    client = a_client(watch_error)
+    snapshots = [waiting(("QuotaExceeded", "NoEligibleNode")[number % 2], str(number)) for number in range(2_000)]
+
+    await asyncio.gather(*(wait(client, snapshot, 590) for snapshot in snapshots))
+
+    assert len(caplog.messages) == lines
+    assert all(("connection refused" in message) is bool(watch_error) for message in caplog.messages)
+
+
+@pytest.mark.parametrize(
+    ("snapshot", "until", "warns"),
+    [
+        (waiting("ImagePullFailed", kind="Ready"), "ready", True),
+        (Snapshot(a_sandbox()), "ready", True),
+        (waiting("QuotaExceeded"), "finished", True),
+        (RUNNING, "finished", False),
+        (waiting("NotReady", kind="Ready"), "finished", False),
+        (waiting("Suspended"), "finished", False),
+    ],
+)
+@in_virtual_time
+async def test_wait_for_the_end_warns_only_while_the_sandbox_needs_a_node(caplog, snapshot, until, warns):
+    await wait(a_client(), snapshot, 31, until)
+
+    assert bool(caplog.messages) is warns
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("setup", "stdout", "stderr"),
+    [
+        ("", "", "waits\n"),
+        ("logging.basicConfig(stream=sys.stdout, format='%(message)s')", "waits\nother\n", ""),
+        ("logging.getLogger('sandberth').addHandler(logging.StreamHandler())", "", "waits\nother\n"),
+        ("logging.getLogger('sandberth').setLevel('ERROR')", "", ""),
+    ],
+    ids=["no logging", "root handler", "own handler", "silenced"],
+)
+def test_only_this_warning_goes_to_stderr_and_only_if_the_program_has_no_handler(setup, stdout, stderr):
+    program = f"""
+import logging, sys
+from sandberth.client import keepalive, longwaits
+{setup}
+longwaits.LOG.warning("waits")
+keepalive.LOG.warning("other")
+"""
+
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=60)
+
+    assert (result.stdout, result.stderr) == (stdout, stderr)
