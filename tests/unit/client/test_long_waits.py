@@ -7,12 +7,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from sandberth.client.longwaits import LongWaits
+from sandberth.client.longwaits import LOG, LongWaits
 from sandberth.client.milestones import Snapshot
 from tests.support.client_objects import a_sandbox
 from tests.support.virtualtime import in_virtual_time
 
 RUNNING = Snapshot(a_sandbox(phase="Running", ready=True))
+
+
+@pytest.fixture(autouse=True)
+def warnings_shown(caplog):
+    caplog.set_level("WARNING", LOG.name)  # A command that another test has run in this process turns them off.
 
 
 def waiting(reason, message="why", *, kind="Placed"):

@@ -26,10 +26,9 @@ def oversized_resources(fleet: Fleet, requirements: Requirements, parameters: Pa
     lacking = set()
     for node in _empty_nodes(fleet, requirements.constraints):
         why = shortage(node, requirements, node.overcommit_percent(parameters.overcommit_percent))
-        if why is None:
+        if why is None or why not in SIZE_BY_REJECTION:  # Less memory would not help if it only lacks a GPU.
             return []
-        if why in SIZE_BY_REJECTION:
-            lacking.add(SIZE_BY_REJECTION[why])
+        lacking.add(SIZE_BY_REJECTION[why])
     return sorted(lacking)
 
 

@@ -35,7 +35,7 @@ PASSING_STATES = {
         (some_requirements(9_000), ["CPU"]),
         (some_requirements(6_000, 48 * GIB), ["CPU", "memory"]),
         (some_requirements(requests=Requests(1, 1, 101 * GIB)), ["ephemeral storage"]),
-        (some_requirements(requests=Requests(1, 1, extended=(("example.com/gpu", 1),))), []),
+        (some_requirements(requests=Requests(1, 48 * GIB, extended=(("example.com/gpu", 1),))), []),
     ],
 )
 def test_sandbox_is_oversized_only_if_no_single_node_has_enough_of_everything(requirements, lacking):
