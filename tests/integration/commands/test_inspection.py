@@ -234,7 +234,7 @@ def test_explain_command_shows_the_recorded_decision_to_a_user_who_cannot_read_n
     assert result.returncode == 0, result.stderr
     assert "NoEligibleNode" in result.stdout
     assert "NodeSelectorMismatch" in result.stdout
-    assert "Details of the nodes need an administrator" in result.stdout
+    assert "More details of nodes need an administrator" in result.stdout
     assert "the ClusterRole sandberth-inspector allows it" in result.stdout
 
 

@@ -17,18 +17,21 @@ def advice_for(reason, message="", rejected=None, *, generation=1):
         "conditions": [placed | {"lastTransitionTime": "2030-01-01T00:00:00Z"}],
         "placement": {"rejected": rejected or {}},
     }
+    if reason is None:
+        status = {}
     metadata = {"name": "box", "namespace": "team", "uid": "1", "generation": generation}
     spec = {"image": "busybox", "resources": {"cpu": "1", "memory": "1Gi"}}
     sandbox = Sandbox.model_validate({"metadata": metadata, "spec": spec, "status": status})
     return dict(general_advice(Explanation(sandbox, waits=True, now=None)))
 
 
-def test_each_known_rejection_has_advice_and_the_most_frequent_comes_first():
-    rejected = {why.value: count for count, why in enumerate(Rejection, start=1)}
+def test_each_known_rejection_has_advice_and_a_lack_of_room_comes_before_a_mismatch():
+    rejected = dict.fromkeys(map(str, Rejection), 1) | {"NodeSelectorMismatch": 9}
 
     advice = advice_for("NoEligibleNode", rejected=rejected | {"FromANewerOperator": 99})
 
-    assert list(advice) == list(reversed(rejected))
+    assert advice.keys() == rejected.keys()
+    assert list(advice).index("InsufficientMemory") < list(advice).index("NodeSelectorMismatch")
     assert "{" not in "".join(advice.values())
 
 
@@ -50,3 +53,7 @@ def test_advice_is_to_wait_or_to_free_room_only_if_that_can_help(reason, message
 
 def test_edited_sandbox_gets_no_advice_for_its_former_spec():
     assert advice_for("NoEligibleNode", rejected={"InsufficientMemory": 2}, generation=2) == {}
+
+
+def test_sandbox_without_a_status_points_to_the_operator():
+    assert "no operator is at work" in advice_for(None)["none yet"]

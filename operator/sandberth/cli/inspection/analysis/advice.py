@@ -8,6 +8,7 @@ from sandberth.cli.inspection.analysis.explanation import Explanation
 from sandberth.cli.inspection.analysis.obstacles import FREE_CAPACITY, REMEDIES, TOO_LARGE
 from sandberth.control.scheduling.explanation import EXCEEDS_ALL_NODES, quoted_estimate
 from sandberth.control.scheduling.quota import EXCEEDS_WHOLE_QUOTA
+from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.ceilings import CEILINGS
 from sandberth.core.placement.oversize import SIZE_BY_REJECTION
 from sandberth.core.placement.parameters import Parameters
@@ -21,11 +22,16 @@ class Advice(NamedTuple):
     remedy: str
 
 
+_UNSEEN = Advice("none yet", "if this lasts, no operator is at work: an administrator should run sandberth doctor")
+
+
 def general_advice(answer: Explanation) -> list[Advice]:
     """Return a remedy for each reason for which the operator has rejected nodes, or else for the reason to wait."""
     status = answer.sandbox.status
     placed = status.condition(SandboxCondition.PLACED)
     reason = answer.placed_reason
+    if answer.waits and not status.conditions:
+        return [_UNSEEN]
     if not answer.waits or placed is None or reason is None:
         return []
     if reason == PlacedReason.QUOTA_EXCEEDED and placed.message.startswith(EXCEEDS_WHOLE_QUOTA):
@@ -34,16 +40,15 @@ def general_advice(answer: Explanation) -> list[Advice]:
         return [Advice(reason, FIXES[reason])] if reason in FIXES else []
 
     rejected = {} if status.placement is None else status.placement.rejected
-    most_frequent_first = sorted(rejected, key=lambda why: -rejected[why])
-    found = [Advice(why, remedy) for why in most_frequent_first if (remedy := _remedy(why, placed.message))]
+    # A lack of room comes first. Most nodes may be other teams', and a selector that excludes them is no mistake.
+    found = [Advice(why.value, _remedy(why, placed.message)) for why in reversed(Rejection) if why in rejected]
     return found or [Advice(reason, FREE_CAPACITY)]  # The cluster has no nodes, or kube-scheduler has found none.
 
 
-def _remedy(rejection: str, message: str) -> str:
-    """Return "" for a rejection that only a newer operator knows."""
+def _remedy(rejection: Rejection, message: str) -> str:
     if rejection in SIZE_BY_REJECTION and EXCEEDS_ALL_NODES in message:
         return TOO_LARGE
     for ceiling in CEILINGS:
-        if ceiling.rejection == rejection:
+        if ceiling.rejection is rejection:
             return recorded_remedy(ceiling, quoted_estimate(message, ceiling), Parameters())
-    return REMEDIES.get(rejection, "").format(node="NODE")
+    return REMEDIES[rejection].format(node="NODE")

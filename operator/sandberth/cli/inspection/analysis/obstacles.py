@@ -260,7 +260,7 @@ _LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
 FREE_CAPACITY = "wait for a Sandbox or another Pod on such a node to end, add a node, or request less"
 _MORE_OVERCOMMIT = "; or raise best-of-k-max-overcommit (sandberth flags)"
 TOO_LARGE = "request less, or add a larger node: even an empty one is too small"
-REMEDIES: Mapping[str, str] = {
+REMEDIES: Mapping[Rejection, str] = {
     Rejection.NODE_NOT_READY: "the node must become Ready: kubectl describe node {node}",
     Rejection.CORDONED: "kubectl uncordon {node}",
     Rejection.DISABLED: "remove spec.unschedulable from the NodeCapacity {node}",

@@ -135,7 +135,8 @@ async def _prepare(sandbox: AsyncSandbox, options: RunOptions) -> Exit | None:
     ended = await wait_for_start(sandbox, options.start_seconds)
     placed = sandbox.status.condition(SandboxCondition.PLACED)
     if placed is not None and (missed_pool := cold_start_reason(placed.message)):
-        LOG.info("cold start, not from %s", missed_pool)
+        lacks_command = "spec.command is not set" in missed_pool
+        LOG.info("cold start, not from %s%s", missed_pool, "; use --entrypoint or --exec" if lacks_command else "")
     if ended and _NO_COPY in ended.message:
         raise SandberthError(f"the Sandbox's status showed its start over {_SILENT_SECONDS} s late; check the operator")
     if ended and (options.sleeps or options.copies):
