@@ -30,8 +30,11 @@ replacements:
     fieldPaths: [spec.matchConditions.0.expression]
     options: {delimiter: ":", index: 5}  # the second reporter
   - select: {kind: ConfigMap, name: sandberth-scheduler}
-    fieldPaths: ["data.[config.yaml]", "data.[config-ceilings.yaml]"]
+    fieldPaths: ["data.[config.yaml]"]
     options: {delimiter: "resourceNamespace: ", index: 1}
+  - select: {kind: ConfigMap, name: sandberth-scheduler}
+    fieldPaths: ["data.[config-ceilings.yaml]"]
+    options: {delimiter: "resourceNamespace: ", index: 1, create: true}  # an overlay may replace all data without it
 ---
 # The scheduler's binding must stay beside the Role that it refers to.
 apiVersion: builtin

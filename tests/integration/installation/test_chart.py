@@ -110,6 +110,17 @@ def test_overlay_for_another_namespace_replaces_every_mention_of_the_default_one
     assert moved == expected
 
 
+def test_overlay_for_another_namespace_may_replace_the_schedulers_whole_configuration(tmp_path):
+    file = write_overlay(tmp_path, "scheduler", namespace="elsewhere") / "kustomization.yaml"
+    own = [{"op": "replace", "path": "/data", "value": {"config.yaml": "resourceNamespace: sandberth-system"}}]
+    patch = {"target": {"kind": "ConfigMap", "name": "sandberth-scheduler"}, "patch": json.dumps(own)}
+    file.write_text(f"{file.read_text()}patches: {json.dumps([patch])}")
+
+    moved = by_name(kustomize(tmp_path))
+
+    assert moved["ConfigMap/sandberth-scheduler"]["data"]["config.yaml"] == "resourceNamespace: elsewhere"
+
+
 def test_helm_lint_reports_no_warning_or_error(helm: Helm) -> None:
     said = helm("lint", "--strict", str(CHART)).stdout
 

@@ -82,6 +82,10 @@ class ClusterState:
 
     def write(self, path: Path) -> None:
         """Write the cluster's state file atomically."""
+        stored = asdict(self)
+        if not self.options.scheduler_ceilings:
+            # A version that does not know this option would take the cluster for down, and lose its processes.
+            del stored["options"]["scheduler_ceilings"]
         unfinished = path.with_suffix(".new")
-        unfinished.write_text(json.dumps(asdict(self), indent=1))
+        unfinished.write_text(json.dumps(stored, indent=1))
         unfinished.replace(path)

@@ -94,6 +94,8 @@ def edited_configuration(text):
     return {"configmaps": [{"metadata": {"name": "sandberth-scheduler"}, "data": {"config.yaml": text}}]}
 
 
+OUR_EXTENDER = "extenders:\n- urlPrefix: http://127.0.0.1:8888\n"
+GPU_EXTENDER = "- {urlPrefix: 'https://127.0.0.1:443', filterVerb: filter}"
 ON = ["scores", "--ceilings"]
 AT_A_CEILING = "0/2 nodes are available: 2 node(s) were at Sandberth's memory ceiling."
 
@@ -104,8 +106,10 @@ AT_A_CEILING = "0/2 nodes are available: 2 node(s) were at Sandberth's memory ce
         (with_options(), "ok", "ceilings are off"),
         (with_options("config-ceilings.yaml", args=ON), "ok", "ceilings are on"),
         (with_options("config-ceilings.yaml", env=[{"name": "SANDBERTH_CEILINGS", "value": "True"}]), "ok", "are on"),
-        (with_options(args=ON) | edited_configuration("filterVerb: filter"), "ok", "ceilings are on"),
-        (with_options() | edited_configuration("# filterVerb: filter"), "ok", "ceilings are off"),
+        (with_options(args=ON) | edited_configuration(f"{OUR_EXTENDER}  filterVerb: filter"), "ok", "ceilings are on"),
+        (with_options() | edited_configuration(f"{OUR_EXTENDER}# filterVerb: filter"), "ok", "ceilings are off"),
+        (with_options() | edited_configuration(OUR_EXTENDER + GPU_EXTENDER), "ok", "ceilings are off"),
+        (with_options() | edited_configuration("extenders: [1"), "ok", "ceilings are off"),
         ({"local_scheduler_ceilings": True}, "ok", "ceilings are on"),
         (with_condition(AT_A_CEILING), "ok", "hold back 1 Pod"),
         (with_options("config-ceilings.yaml"), "warning", "lacks --ceilings"),

@@ -2,17 +2,22 @@
 
 from collections.abc import Iterator
 from pathlib import PurePosixPath
+from urllib.parse import urlsplit
+
+import yaml
 
 from sandberth.cli.doctor.checks.advice import install_advice
 from sandberth.cli.doctor.checks.finding import Finding, ok, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of
 from sandberth.control.extender.reasons import CEILINGS_ARE_OFF, rejections_in
+from sandberth.control.settings import ScoreSettings
 from sandberth.core.wording import counted
 from sandberth.kube import names
 from sandberth.kube.api.operatorpod import option_value
 
 _CHECK = "scheduler"
 _TRUE = frozenset({"1", "true", "t", "yes", "y", "on"})
+_LOOPBACK = frozenset({"127.0.0.1", "localhost", "::1"})
 _FIX = "add the component scheduler-ceilings to your overlay, and remove your own changes to --ceilings and --config"
 
 
@@ -73,5 +78,15 @@ def _calls_filter(deployment: Object, installation: Installation) -> bool:
     for configmap in configmaps:
         text = (configmap.get("data") or {}).get(key)
         if configmap["metadata"]["name"] == names.SCHEDULER_SERVICE_ACCOUNT and text is not None:
-            return any("filterVerb" in line.partition("#")[0] for line in text.splitlines())
+            return _has_our_filter(text)
     return key == names.SCHEDULER_CONFIG_WITH_CEILINGS
+
+
+def _has_our_filter(configuration: str) -> bool:
+    """Look only at Sandberth's own entry, because a user may have added another extender, such as one for GPUs."""
+    try:
+        extenders = yaml.safe_load(configuration)["extenders"]
+        urls = [urlsplit(each["urlPrefix"]) for each in extenders if each.get("filterVerb")]
+        return any(url.port == ScoreSettings().port and url.hostname in _LOOPBACK for url in urls)
+    except (yaml.YAMLError, KeyError, TypeError, AttributeError, ValueError):
+        return False  # It has no extenders, or kube-scheduler cannot start with it.
