@@ -64,16 +64,16 @@ class _LastResort(logging.Handler):
     """
 
     def emit(self, record: logging.LogRecord) -> None:
-        others = (each for each in _handlers_of(LOG) if each is not self)
-        is_unconfigured = all(isinstance(each, logging.NullHandler) for each in others)
-        if is_unconfigured and logging.lastResort is not None:
+        if logging.lastResort is not None and not _is_configured(LOG):
             logging.lastResort.handle(record)
 
 
-def _handlers_of(logger: logging.Logger) -> Iterator[logging.Handler]:
-    yield from logger.handlers
-    if logger.propagate and logger.parent is not None:
-        yield from _handlers_of(logger.parent)
+def _is_configured(logger: logging.Logger) -> bool:
+    """Return whether the program has given this logger or an ancestor a handler, or has cut one off from its parent."""
+    has_handler = any(not isinstance(each, logging.NullHandler | _LastResort) for each in logger.handlers)
+    if has_handler or not logger.propagate:
+        return True
+    return logger.parent is not None and _is_configured(logger.parent)
 
 
 LOG.addHandler(_LastResort())

@@ -88,8 +88,9 @@ async def test_wait_for_the_end_warns_only_while_the_sandbox_needs_a_node(caplog
         ("logging.basicConfig(stream=sys.stdout, format='%(message)s')", "waits\nother\n", ""),
         ("logging.getLogger('sandberth').addHandler(logging.StreamHandler())", "", "waits\nother\n"),
         ("logging.getLogger('sandberth').setLevel('ERROR')", "", ""),
+        ("logging.getLogger('sandberth').propagate = False", "", ""),
     ],
-    ids=["no logging", "root handler", "own handler", "silenced"],
+    ids=["no logging", "root handler", "own handler", "silenced", "cut off"],
 )
 def test_only_this_warning_goes_to_stderr_and_only_if_the_program_has_no_handler(setup, stdout, stderr):
     program = f"""

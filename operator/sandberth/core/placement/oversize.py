@@ -6,6 +6,7 @@ labels and lasting taints. It ignores their Pods, and whether they are cordoned 
 
 from collections.abc import Hashable
 from dataclasses import replace
+from operator import attrgetter
 
 from sandberth.core.nodes.constraints import Constraints, Rejection
 from sandberth.core.placement.fit import Requirements, shortage
@@ -18,6 +19,7 @@ SIZE_BY_REJECTION = {
     Rejection.MEMORY: "memory",
     Rejection.EPHEMERAL_STORAGE: "ephemeral storage",
 }
+_MEMORY = attrgetter("facts.allocatable.memory_bytes")
 _MAX_CACHED = 500  # Each Sandbox with a local volume has constraints of its own.
 
 
@@ -33,16 +35,21 @@ def oversized_resources(fleet: Fleet, requirements: Requirements, parameters: Pa
 
 
 def _empty_nodes(fleet: Fleet, constraints: Constraints) -> list[Node]:
-    """Return an empty copy of one suitable node of each size, with the most memory first.
+    """Return empty copies of the suitable nodes that count, with the most memory first.
 
     In a full cluster every retry asks for these, so they are cached until a node changes.
     """
     cached = fleet.empty_nodes.get(constraints)
     if cached is not None:
         return cached
-    by_size = {_size_of(node): node for node in fleet.nodes.values() if _suits(node, constraints)}
-    copies = [node.with_only(()) for node in by_size.values()]
-    copies.sort(key=lambda node: node.facts.allocatable.memory_bytes, reverse=True)
+    # Nodes of one type differ a little in their memory, and only the one with the most matters.
+    by_type: dict[Hashable, Node] = {}
+    for node in sorted(fleet.nodes.values(), key=_MEMORY, reverse=True):
+        allocatable = node.facts.allocatable
+        node_type = (allocatable.cpu_millicores, node.settings.overcommit_percent, allocatable.ephemeral_storage_bytes)
+        if node_type not in by_type and _suits(node, constraints):
+            by_type[node_type] = node
+    copies = [node.with_only(()) for node in by_type.values()]
     if len(fleet.empty_nodes) >= _MAX_CACHED:
         fleet.empty_nodes.clear()
     fleet.empty_nodes[constraints] = copies
@@ -56,9 +63,3 @@ def _suits(node: Node, constraints: Constraints) -> bool:
     if facts.taints:  # Kubernetes also taints a node for as long as it is cordoned or not ready.
         facts = replace(facts, taints=tuple(taint for taint in facts.taints if taint.is_lasting))
     return constraints.rejection(facts) is None
-
-
-def _size_of(node: Node) -> Hashable:
-    allocatable = node.facts.allocatable
-    amounts = (allocatable.cpu_millicores, allocatable.memory_bytes, allocatable.ephemeral_storage_bytes)
-    return amounts, allocatable.pods, frozenset(allocatable.extended.items()), node.settings.overcommit_percent

@@ -100,3 +100,14 @@ def test_retries_of_ordinary_sandboxes_of_any_size_check_one_node():
             assert not oversized_resources(fleet, requirements, PARAMETERS)
 
     assert (suits.call_count, shortage.call_count) == (0, 10)
+
+
+def test_nodes_that_differ_only_in_memory_count_as_the_one_with_the_most():
+    sizes = [an_allocatable(memory_bytes=32 * GIB + number) for number in range(300)]
+    fleet = a_fleet(*(a_node(f"node-{number}", allocatable=size) for number, size in enumerate(sizes)))
+
+    with mock.patch.object(oversize, "shortage", wraps=oversize.shortage) as shortage:
+        assert not oversized_resources(fleet, some_requirements(memory_bytes=32 * GIB + 299), PARAMETERS)
+        assert oversized_resources(fleet, some_requirements(memory_bytes=32 * GIB + 300), PARAMETERS)
+
+    assert shortage.call_count == 2

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import posixpath
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -26,6 +27,7 @@ _HEARTBEAT_FILE = "/dev/shm/.sandberth-heartbeat"  # noqa: S108
 _TERMINATION_LOG = "/dev/termination-log"
 _HEARTBEAT_SECONDS = 5.0
 _SILENT_SECONDS = 30
+_QUOTED_COMMAND = re.compile(r"spec\.(args|command)(?=\S* \()")
 _NO_COPY = (
     "the files of --copy are missing: a suspend has removed them, or their upload broke off; use sandberth run again"
 )
@@ -135,8 +137,7 @@ async def _prepare(sandbox: AsyncSandbox, options: RunOptions) -> Exit | None:
     ended = await wait_for_start(sandbox, options.start_seconds)
     placed = sandbox.status.condition(SandboxCondition.PLACED)
     if placed is not None and (missed_pool := cold_start_reason(placed.message)):
-        lacks_command = "spec.command is not set" in missed_pool
-        LOG.info("cold start, not from %s%s", missed_pool, "; use --entrypoint or --exec" if lacks_command else "")
+        LOG.info("cold start, not from %s", _for_command_line(missed_pool))
     if ended and _NO_COPY in ended.message:
         raise SandberthError(f"the Sandbox's status showed its start over {_SILENT_SECONDS} s late; check the operator")
     if ended and (options.sleeps or options.copies):
@@ -149,6 +150,15 @@ async def _prepare(sandbox: AsyncSandbox, options: RunOptions) -> Exit | None:
             base = "" if is_in_home else options.workdir or ""
             await sandbox.files.upload(source, posixpath.join(base, destination))
     return ended
+
+
+def _for_command_line(missed_pool: str) -> str:
+    # The status quotes a command that differs. It may hold a password, and standard error often goes into a CI log.
+    if quoted := _QUOTED_COMMAND.search(missed_pool):
+        return missed_pool[: quoted.end()]
+    if "spec.command is not set" in missed_pool:
+        return f"{missed_pool}; use --entrypoint or --exec"
+    return missed_pool
 
 
 async def _send_heartbeats(sandbox: AsyncSandbox) -> None:

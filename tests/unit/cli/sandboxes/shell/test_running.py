@@ -13,7 +13,10 @@ import pytest
 
 from sandberth.cli.sandboxes.shell import running
 from sandberth.client.exits import Exit
+from sandberth.control.sandboxes.reconcile.remarks import cold_start_reason
 from sandberth.kube.resources.sandbox import SandboxStatus
+from tests.support.virtualcluster import a_spec, virtual_cluster
+from tests.support.virtualtime import in_virtual_time
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the test needs sh")
 
@@ -111,3 +114,19 @@ def test_workdir_is_a_name_and_never_an_option(options, tmp_path, name):
     subprocess.run(command, cwd=tmp_path, env={"HOME": str(tmp_path), "OLDPWD": str(tmp_path)}, check=True)
 
     assert (tmp_path / name / "here").exists()
+
+
+@pytest.mark.parametrize("field", ["command", "args"])
+@pytest.mark.parametrize("pool_has_it", [False, True])
+@in_virtual_time
+async def test_line_on_a_missed_pool_names_a_differing_command_but_never_quotes_it(field, pool_has_it):
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.add_pool("team", a_spec() | ({field: ["psql", "other"]} if pool_has_it else {}), ready=1)
+        await asyncio.sleep(10)
+        cluster.submit("team", "box", a_spec() | {field: ["psql", "hunter2"]})
+        await asyncio.sleep(10)
+        missed_pool = cold_start_reason(cluster.message_of("team", "box"))
+
+    assert "hunter2" in missed_pool
+    assert running._for_command_line(missed_pool).endswith(f"it differs from the template in spec.{field}")

@@ -1,6 +1,7 @@
 """Tests that a Sandbox says so if, and only if, it exceeds a whole ResourceQuota."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -111,3 +112,19 @@ async def test_small_sandbox_never_gets_the_remark_of_a_large_one_ahead_of_it():
         await asyncio.sleep(120)
 
     assert seen == {"large": {True}, "small": {False}}
+
+
+@in_virtual_time
+async def test_remark_does_not_come_and_go_while_the_api_server_names_two_quotas_in_turn():
+    too_small = an_error("cpu=3", "cpu=0", "cpu=2")
+    full = an_error("pods=1", "pods=2", "pods=2").replace("quota: q", "quota: other")
+    async with virtual_cluster() as cluster:
+        cluster.api.dry_run_pod = AsyncMock(side_effect=ApiError(403, "Forbidden", too_small))
+        cluster.add_node("a")
+        await submit_in_turn(cluster, BOXES, a_spec())
+        await asyncio.sleep(120)
+
+        cluster.api.dry_run_pod.side_effect = ApiError(403, "Forbidden", full)
+        await asyncio.sleep(300)
+
+        assert with_remark(cluster, BOXES) == BOXES[1:], "only the first one gets the API server's own answer"
