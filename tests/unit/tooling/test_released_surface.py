@@ -8,9 +8,7 @@ from tests.support.exposition import documented
 
 # CORRECTIONS maps each intended change to a released interface, as the compatibility test prints it, to its reason.
 # An entry is allowed only for a changed default, or for a change that the test cannot classify as safe or breaking.
-CORRECTIONS = {
-    'crd SandboxPool v1alpha1: rules was null, is ["size(self.metadata.name) <= 63"]': "it replaces an equal maxLength",
-}
+CORRECTIONS = {}
 
 
 @pytest.fixture(scope="module")
