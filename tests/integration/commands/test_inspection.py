@@ -227,7 +227,7 @@ def test_explain_command_shows_the_recorded_decision_to_a_user_who_cannot_read_n
     binding = {"apiVersion": RBAC, "kind": "RoleBinding", "metadata": account}
     objects.create({**binding, "roleRef": role, "subjects": subjects})
     kubeconfig = service_account_kubeconfig(cluster, node_group.namespace, "viewer", tmp_path / "viewer.kubeconfig")
-    command = [sys.executable, "-m", "sandberth", "explain", "waits", "-o=wide", "--kubeconfig", str(kubeconfig)]
+    command = [sys.executable, "-m", "sandberth", "explain", "waits", "-o", "wide", "--kubeconfig", str(kubeconfig)]
 
     result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
 

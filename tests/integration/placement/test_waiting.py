@@ -27,6 +27,8 @@ def test_unplaceable_sandbox_promptly_reports_how_many_nodes_were_rejected_for_e
     began = time.monotonic()
     total = NODES + 3
     counted = f"0 of {total} nodes are eligible: {NODES} NodeSelectorMismatch, 2 InsufficientMemory, 1 Tainted"
+    counted += "; no present node that suits it is large enough, even when empty"
+    counted += ": request less memory, or add a larger node"
     counted += "; an autoscaler sees a waiting Sandbox only if the operator has --scheduler-after"
 
     node_group.apply("box", an_image_spec(memory="17Gi"))
