@@ -42,6 +42,13 @@ def test_sandbox_may_exceed_its_memory_but_is_killed_at_its_memory_limit(
     assert "OOMKilled; its memory limit was 512Mi, so raise resources.memoryLimit" in message
 
 
+def test_status_shows_what_a_sandbox_holds_beyond_its_reservation(cluster, namespace, client):
+    command = ["python3", "-c", HOARD, str(165 * 2**20)]
+    sandbox = client.create(image=IMAGE, command=command, cpu=1, memory="64Mi", memory_limit="512Mi").wait()
+
+    cluster.wait(lambda: sandbox.refresh().status.held_memory == "192Mi", "two reports show it", 120, namespace)
+
+
 def test_nodes_divide_the_memory_of_the_host(cluster):
     nodes = [cluster.control_plane, *cluster.workers]
     share = max(int(cluster.docker.info("MemTotal")) / len(nodes), 2 * 2**30)

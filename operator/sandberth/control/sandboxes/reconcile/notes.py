@@ -11,6 +11,7 @@ from sandberth.control.sandboxes.reconcile.exclusions import ExcludedNodes
 from sandberth.control.scheduling.attempt import Attempts, PodTimer
 from sandberth.control.scheduling.warmstart import Hit
 from sandberth.core.placement.fit import Requirements
+from sandberth.core.usage.held import HeldMemory
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
@@ -89,6 +90,9 @@ class SandboxNotes:
     placing: PlacingNotes = field(default_factory=PlacingNotes)
     claim: ClaimNotes = field(default_factory=ClaimNotes)
     pod: PodNotes = field(default_factory=PodNotes)
+    held: HeldMemory = field(default_factory=HeldMemory)
+    # How much of that has been written. An older CRD drops the field, so judging by the status would repeat the write.
+    written_held_bytes: int = 0
     deleted_pod_uid: str | None = None  # The UID of the Pod whose deletion the API server has confirmed.
     # The resourceVersion at which the operator deleted the Sandbox, kept so that the delete is not sent twice.
     deleted_version: int | None = None
@@ -98,6 +102,10 @@ class SandboxNotes:
     # The version of the spec that these notes are about.
     generation: int | None = None
     fingerprint: int | None = None
+
+    @property
+    def has_held_more(self) -> bool:
+        return self.held.highest_bytes > self.written_held_bytes
 
     def reset_if_edited(self, sandbox: Sandbox) -> None:
         """Forget what the Pods of an earlier spec have shown. A change of `lifetime` or `suspended` is no edit."""

@@ -18,6 +18,7 @@ from sandberth.control.sandboxes.status import building as statuses
 from sandberth.control.sandboxes.status.events import reference_to
 from sandberth.control.sandboxes.status.mergepatch import merge_patch, patched
 from sandberth.core.placement.fit import Requirements
+from sandberth.core.quantity import format_bytes
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import QUEUED, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition, utc
@@ -40,9 +41,17 @@ class StatusWriter:
             # A new placement decision lacks the count of evictions, which must outlive each attempt.
             placement = status.placement.model_copy(update={"evictions": work.evictions})
             status = status.model_copy(update={"placement": placement})
+        held_bytes = work.notes.held.highest_bytes
+        if (
+            work.notes.has_held_more and held_bytes > work.status.held_memory_bytes
+        ):  # A former leader may have seen more.
+            status = status.model_copy(update={"held_memory": format_bytes(held_bytes)})
         changes = merge_patch(work.status.to_api(), status.to_api())
-        if not changes:
-            return
+        if changes:
+            await self._store_or_reread(work, changes)
+        work.notes.written_held_bytes = held_bytes
+
+    async def _store_or_reread(self, work: Work, changes: Mapping[str, Any]) -> None:
         try:
             await self._store(work.seen, changes)
         except ApiError as error:
