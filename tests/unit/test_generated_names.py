@@ -1,7 +1,7 @@
 """Amazon's VPC CNI shares rules among Pods whose names are equal up to the last hyphen. Generated names never are."""
 
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -24,7 +24,7 @@ def test_names_from_the_client_share_no_rules():
 
 
 async def test_inspect_samples_share_no_rules():
-    client = AsyncMock()
+    client = AsyncMock(sizing=Mock())
     samples = Samples(client, keep_alive_seconds=60, start_seconds=60)
 
     for sample in range(3):

@@ -136,7 +136,9 @@ class _LoopThread(threading.Thread):
                 "share one Client between all tasks, or use workers with real threads or processes"
             ) from error
 
-    def close(self, cleanup: Cleanup) -> None:
+    def close(self, cleanup: Cleanup, hurry: Callable[[], None] | None) -> None:
+        if hurry is not None:
+            self._schedule(hurry)
         self._request_end(cleanup)
         # The garbage collector may close the Client in this very thread, and a thread cannot join itself.
         if threading.current_thread() is not self:
@@ -260,8 +262,11 @@ class BackgroundLoop:
         """Do what `call` does, from another event loop. Cancelling this is like an interruption."""
         return await self._start_for(coroutine).call_async(coroutine)
 
-    def close(self, cleanup: Cleanup) -> None:
-        """Cancel calls, leave open contexts, run `cleanup` and end the thread. A later call starts a new thread."""
+    def close(self, cleanup: Cleanup, hurry: Callable[[], None] | None = None) -> None:
+        """Cancel calls, leave open contexts, run `cleanup` and end the thread. A later call starts a new thread.
+
+        `hurry` runs in the loop before all that, so that the contexts can skip what is optional.
+        """
         if self._is_unreachable():
             return
         with self._lock:
@@ -269,7 +274,9 @@ class BackgroundLoop:
         if thread is None:
             return
         try:
-            thread.close(cleanup)  # Calls fail meanwhile, because a second loop would share this one's connections.
+            thread.close(
+                cleanup, hurry
+            )  # Calls fail meanwhile, because a second loop would share this one's connections.
         finally:
             with self._lock:
                 if self._thread is thread:

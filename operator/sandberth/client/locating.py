@@ -61,11 +61,17 @@ class LocatedPod:
 
 
 class Locator:
-    """Finds the Pod of one Sandbox. `last_read` returns the Sandbox's cached state, which may be out of date."""
+    """Finds the Pod of one Sandbox. `last_read` returns the Sandbox's cached state, which may be out of date.
 
-    def __init__(self, requests: SandboxApi, last_read: Callable[[], Snapshot]) -> None:
+    `note_cut_short` is for a caller whose command the Pod's end has cut short, which the status may not show yet.
+    """
+
+    def __init__(
+        self, requests: SandboxApi, last_read: Callable[[], Snapshot], note_cut_short: Callable[[], None]
+    ) -> None:
         self._requests = requests
         self.last_read = last_read
+        self.note_cut_short = note_cut_short
         self._may_read_pods = True
 
     async def with_pod(self, request: Callable[[LocatedPod], Awaitable[T]]) -> T:

@@ -6,11 +6,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
 
+from sandberth.client.lastresort import LastResort
 from sandberth.client.milestones import Milestone, Snapshot, obstacle_of
 from sandberth.client.watching import SharedWatch
 from sandberth.core.wording import one_line
 
 LOG = logging.getLogger(__name__)
+LOG.addHandler(LastResort())
 _CHECK_SECONDS = 30.0
 _QUIET_SECONDS = 300.0  # A batch of thousands often waits for one reason.
 _OUTAGE = "the API server cannot be watched"
@@ -55,25 +57,3 @@ class LongWaits:
 
 def _waits_for_node(snapshot: Snapshot) -> bool:
     return not snapshot.is_placed() and not snapshot.is_suspended
-
-
-class _LastResort(logging.Handler):
-    """Prints to standard error if the program has no handler of its own.
-
-    Python would do that by itself, but for the package's NullHandler, which hides the warnings of each single Sandbox.
-    """
-
-    def emit(self, record: logging.LogRecord) -> None:
-        if logging.lastResort is not None and not _is_configured(LOG):
-            logging.lastResort.handle(record)
-
-
-def _is_configured(logger: logging.Logger) -> bool:
-    """Return whether the program has given this logger or an ancestor a handler, or has cut one off from its parent."""
-    has_handler = any(not isinstance(each, logging.NullHandler | _LastResort) for each in logger.handlers)
-    if has_handler or not logger.propagate:
-        return True
-    return logger.parent is not None and _is_configured(logger.parent)
-
-
-LOG.addHandler(_LastResort())

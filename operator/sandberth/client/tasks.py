@@ -7,7 +7,7 @@ that has to wait for something goes through `finish` or `cancel`.
 import asyncio
 import logging
 import sys
-from collections.abc import Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, TypeVar
 
@@ -55,16 +55,17 @@ async def cancel(*tasks: asyncio.Task[Any]) -> None:
     await _wait_despite_cancellation(tasks)
 
 
-async def finish(cleanup: Coroutine[Any, Any, T] | asyncio.Task[T]) -> T:
+async def finish(cleanup: Coroutine[Any, Any, T] | asyncio.Task[T], *, hurry: Callable[[], None] | None = None) -> T:
     """Run `cleanup` to its end and return its result. If the caller is cancelled meanwhile, raise that afterwards.
 
     A cancellation waits at most `MAX_CANCEL_DELAY_SECONDS`. The cleanup then continues in the background.
+    `hurry` is called as soon as the caller is cancelled, so that the cleanup can skip what is optional.
     """
     task = asyncio.ensure_future(cleanup)
     _FINISHING.add(task)
     task.add_done_callback(_FINISHING.discard)
     try:
-        await _wait_despite_cancellation([task])
+        await _wait_despite_cancellation([task], hurry)
     except asyncio.CancelledError:
         task.add_done_callback(log_error)
         raise
@@ -82,7 +83,9 @@ def log_error(task: asyncio.Task[Any]) -> None:
         LOG.warning("The cleanup of a cancelled call failed: %s", error)
 
 
-async def _wait_despite_cancellation(tasks: Collection[asyncio.Task[Any]]) -> None:
+async def _wait_despite_cancellation(
+    tasks: Collection[asyncio.Task[Any]], hurry: Callable[[], None] | None = None
+) -> None:
     if not tasks:
         return
     try:
@@ -91,6 +94,8 @@ async def _wait_despite_cancellation(tasks: Collection[asyncio.Task[Any]]) -> No
         cancellation = error
     else:
         return
+    if hurry is not None:
+        hurry()
     loop_time = asyncio.get_running_loop().time
     deadline = loop_time() + MAX_CANCEL_DELAY_SECONDS
     with _shield_from_anyio():

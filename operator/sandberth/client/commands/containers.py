@@ -179,6 +179,7 @@ class Container:
         ending = await self._find_ending(wait=wait)
         if ending is None:
             return None
+        self.locator.note_cut_short()
         text = f"ended while {program} was running: {ending.text}"
         return SandboxEnded(self.sockets.namespace, self.sockets.name, text, reason=ending.reason, message=ending.text)
 

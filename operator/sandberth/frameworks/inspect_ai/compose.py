@@ -6,18 +6,21 @@ with `version`, `user: 1000` or `PORT: 8080`.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
 from sandberth.client import SandboxFields
+from sandberth.client.sizing import Remedy
 from sandberth.core.quantity import format_bytes, format_cpu
+from sandberth.frameworks.inspect_ai import remedies
 from sandberth.frameworks.inspect_ai.networks import hosts_of, is_internal, network_of
 from sandberth.frameworks.inspect_ai.plan import ConfigError, Plan
 from sandberth.frameworks.inspect_ai.programs import literal, start_of
 from sandberth.frameworks.inspect_ai.section import Section, Source
 from sandberth.frameworks.inspect_ai.services import ComposeService, Images
-from sandberth.frameworks.inspect_ai.sizes import GPU
+from sandberth.frameworks.inspect_ai.sizes import GPU, MAX_RESERVED_VARIABLE
 from sandberth.frameworks.inspect_ai.template import template_plan, warn_about_restart
 from sandberth.frameworks.inspect_ai.variables import Variables
 from sandberth.kube.documents import paste_hint, read_documents, text_of
@@ -76,7 +79,15 @@ def compose_plan(
     plan = _plan(services, networks, top)
     unset = (f"the variable {each} is not set, so it is empty" for each in sorted(variables.missing))
     builds = dict.fromkeys(it.build for it in services if it.build)
-    return replace(plan, builds=tuple(builds), warnings=(*source.warnings, *unset))
+    return replace(plan, builds=tuple(builds), warnings=(*source.warnings, *unset), remedy=_remedy(services))
+
+
+def _remedy(services: Sequence[ComposeService]) -> Remedy:
+    if len(services) > 1:
+        return remedies.set_in_services
+    if services[0].size.is_capped:  # Whoever sets this variable often cannot edit the tasks, as with Harbor's.
+        return partial(remedies.set_variable, MAX_RESERVED_VARIABLE)
+    return remedies.set_in_service
 
 
 def _with_env_file(variables: Variables, folder: Path) -> Variables:

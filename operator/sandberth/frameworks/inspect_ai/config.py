@@ -4,16 +4,19 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
 from pydantic.alias_generators import to_snake
 
 from sandberth.client import SandboxFields
+from sandberth.frameworks.inspect_ai import remedies
 from sandberth.frameworks.inspect_ai.compose import NO_IMAGES, compose_plan, document_of
 from sandberth.frameworks.inspect_ai.plan import ConfigError, Plan
 from sandberth.frameworks.inspect_ai.programs import literal
 from sandberth.frameworks.inspect_ai.services import Images
+from sandberth.frameworks.inspect_ai.sizes import MEMORY_VARIABLE
 from sandberth.kube.documents import paste_hint, text_of
 from sandberth.kube.manifest import InvalidManifest, manifest_of
 
@@ -49,7 +52,8 @@ def plan_of(config: str | None, variables: Mapping[str, str], images: Images = N
 
 def _bare_plan(service: Mapping[str, Any], variables: Mapping[str, str], images: Images) -> Plan:
     """Return the plan for a task without a Compose file, to which Inspect's Docker provider gives no network either."""
-    return compose_plan({"services": {"default": {**service, "network_mode": "none"}}}, variables, images)
+    plan = compose_plan({"services": {"default": {**service, "network_mode": "none"}}}, variables, images)
+    return replace(plan, remedy=partial(remedies.set_variable, MEMORY_VARIABLE))
 
 
 def _is_document(path: Path) -> bool:
@@ -60,7 +64,9 @@ def _plan_of_file(path: Path, variables: Mapping[str, str], images: Images) -> P
     text = text_of(path.read_bytes())
     document = document_of(text)
     if "kind" in document:
-        return Plan(_manifest_fields(manifest_of(text, "")))
+        fields = _manifest_fields(manifest_of(text, ""))
+        remedy = None if "template" in fields else partial(remedies.set_in_manifest, path.name)
+        return Plan(fields, remedy=remedy)
     try:
         return compose_plan(document, variables, images, path.absolute().parent)
     except ConfigError as error:

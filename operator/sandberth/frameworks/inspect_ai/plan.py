@@ -1,9 +1,10 @@
 """What a task's configuration asks for: the Sandbox of a sample, and the steps that prepare it."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from sandberth.client import SandberthError, SandboxFields
+from sandberth.client.sizing import Remedy
 
 
 class ConfigError(SandberthError):
@@ -79,3 +80,5 @@ class Plan:
     """All builds that the plan needs. `fields` names a placeholder for each one whose image was not given."""
     copies: tuple[Copy, ...] = ()
     warnings: tuple[str, ...] = ()
+    remedy: Remedy | None = field(default=None, compare=False)
+    """How this configuration reserves more memory. None means in the client's own words."""

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 
 from sandberth.client import AsyncClient, AsyncSandbox, SandboxFields, SandboxNotFound
 from sandberth.client.fields import generate_name, idle_fields
@@ -131,6 +132,7 @@ class Samples:
                     experience.has_started.set()
                     for service in sorted(plan.services, key=lambda each: not each.is_awaited):
                         await prepare(sandbox, service)
+                    self.client.sizing.set_remedy(name, plan.remedy)
                     return RunningSample(sandbox, plan)
             except BaseException as error:
                 await finish(self._abandon(name, creation))
@@ -165,8 +167,12 @@ class Samples:
         # Ignore a failed delete, because `close` tries to delete the Sandbox again.
         await asyncio.gather(creation, self.delete(name), return_exceptions=True)
 
-    async def delete(self, name: str) -> None:
-        await finish(self.client.delete(name))
+    async def delete(self, name: str, *, has_run_to_end: bool = False) -> None:
+        """Delete a Sandbox. Only one whose sample has run to its end shows how much memory such samples need."""
+        leave_out = partial(self.client.sizing.leave_out, name)
+        if not has_run_to_end:
+            leave_out()
+        await finish(self.client.delete(name), hurry=leave_out)
         self._names.discard(name)
 
     async def close(self, *, keep: bool) -> list[str]:

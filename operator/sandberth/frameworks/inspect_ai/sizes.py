@@ -20,6 +20,7 @@ class Size:
     memory_bytes: int
     memory_limit_bytes: int
     gpus: int
+    is_capped: bool  # It reserves less than its limit only because of MAX_RESERVED_VARIABLE.
 
 
 def size_of(service: Section) -> Size:
@@ -33,6 +34,7 @@ def size_of(service: Section) -> Size:
     limit = _agreed(service, "mem_limit", service.size_bytes("mem_limit"), limits.size_bytes("memory"))
     memory = max(service.size_bytes("mem_reservation") or 0, reservations.size_bytes("memory") or 0)
     values = service.source.variables.values
+    is_capped = False
     if limit is None:
         default, default_limit = (size_bytes(values.get(it, ""), it) for it in (MEMORY_VARIABLE, MEMORY_LIMIT_VARIABLE))
         default_limit = default_limit or _DEFAULT_MEMORY_LIMIT_BYTES
@@ -40,12 +42,13 @@ def size_of(service: Section) -> Size:
         limit = max(memory, default_limit)
     elif not memory:
         memory = min(limit, size_bytes(values.get(MAX_RESERVED_VARIABLE, ""), MAX_RESERVED_VARIABLE) or limit)
+        is_capped = memory < limit
     elif memory > limit:
         service.reject("mem_reservation", "exceeds the memory limit; lower it")
     gpus = sum(map(_gpus, (*service.entries("gpus", "count"), *reservations.entries("devices", "count"))))
     for section in (limits, reservations, resources, deploy):
         section.reject_rest()
-    return Size(cpu, memory, limit, gpus)
+    return Size(cpu, memory, limit, gpus, is_capped)
 
 
 def _agreed(service: Section, key: str, short: int | None, long: int | None) -> int | None:

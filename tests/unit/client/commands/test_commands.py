@@ -25,6 +25,7 @@ from sandberth import (
     SandboxNotRunning,
 )
 from sandberth.client.commands import containers
+from sandberth.client.milestones import Snapshot
 from tests.support.client_objects import ended
 from tests.unit.client.local_node import LocalNode, local_sandbox
 
@@ -168,6 +169,7 @@ EVICTION = {"type": "DisruptionTarget", "status": "True", "reason": "EvictionByE
 async def test_exec_raises_sandbox_ended_instead_of_returning_137_if_the_command_dies_with_its_container(
     node, sandbox, change, reason, message
 ):
+    node.client.sizing.add(Snapshot(sandbox.manifest | {"spec": {"resources": {"memoryLimit": "4Gi"}}}))
     async with sandbox.process(GREETING) as process:
         pid = int((await anext(process)).data)
         change(node)
@@ -179,6 +181,7 @@ async def test_exec_raises_sandbox_ended_instead_of_returning_137_if_the_command
             await process.wait()
 
     assert raised.value.reason == reason
+    assert not node.client.sizing._uncounted  # What it has held so far says nothing about what it needs.
     if node.pod:
         expectation = pytest.raises(SandboxNotRunning, match=f"has no running container: .*{message}")
     else:

@@ -13,6 +13,7 @@ from sandberth.cli.sandboxes.shell.waiting import wait_for_start
 from sandberth.client import AsyncClient, AsyncSandbox, Exit, Phase, SandberthError, SandboxEnded, SandboxFields
 from sandberth.client.fields import literal
 from sandberth.client.files.paths import local_source, remote_path
+from sandberth.client.sizing import LAST_READ_SECONDS
 from sandberth.client.tasks import cancel, finish
 from sandberth.control.sandboxes.reconcile.remarks import cold_start_reason
 from sandberth.kube.defaults import IDLE
@@ -71,13 +72,16 @@ async def run(client: AsyncClient, options: RunOptions) -> int:
     fields = _fields(options)
     stays = options.keep or options.detach
     async with client.sandbox(name=options.name, prefix="run", until=None, keep=stays, **fields) as sandbox:
+        client.sizing.leave_out(sandbox.name)  # One Sandbox is too few for the client's advice.
         up_to = f" up to {fields['memory_limit']}" if "memory_limit" in fields else ""
         LOG.info("%s: cpu %s, memory %s%s", sandbox.name, fields["cpu"], fields["memory"], up_to)
         if (options.workdir or options.copies) and not options.replaces_entrypoint:
             LOG.info("%s skips the image's entrypoint, if it has one", "--workdir" if options.workdir else "--copy")
         try:
             ended = await _prepare(sandbox, options)
-            return await (_leave(sandbox, options, ended) if options.detach else _foreground(sandbox, options))
+            if options.detach:
+                return await _leave(sandbox, options, ended)
+            code = await _foreground(sandbox, options)
         except BaseException as error:
             # With --keep, an error leaves a started Sandbox running, because it may hold results. An interrupt such as
             # Ctrl-C still stops the Sandbox.
@@ -86,6 +90,8 @@ async def run(client: AsyncClient, options: RunOptions) -> int:
                 with suppress(SandberthError):  # If stopping or deleting the Sandbox fails, raise the original error.
                     await finish(sandbox.stop() if options.keep else sandbox.delete())
             raise
+        await _log_held_memory(sandbox, options)
+        return code
 
 
 def _fields(options: RunOptions) -> SandboxFields:
@@ -203,6 +209,15 @@ async def _foreground(sandbox: AsyncSandbox, options: RunOptions) -> int:
         raise
     _explain(ended, options)
     return ended.code
+
+
+async def _log_held_memory(sandbox: AsyncSandbox, options: RunOptions) -> None:
+    if "memory_limit" not in options.fields or not LOG.isEnabledFor(logging.INFO):
+        return
+    with suppress(SandberthError, TimeoutError):
+        await asyncio.wait_for(sandbox.refresh(), LAST_READ_SECONDS)
+        if held := sandbox.status.held_memory:
+            LOG.info("%s held about %s of memory, but reserved %s", sandbox.name, held, options.fields["memory"])
 
 
 def _explain(ended: Exit, options: RunOptions) -> None:

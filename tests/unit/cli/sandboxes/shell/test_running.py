@@ -7,11 +7,12 @@ from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppres
 from dataclasses import replace
 from subprocess import PIPE
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from sandberth.cli.sandboxes.shell import running
+from sandberth.client import SandberthError
 from sandberth.client.exits import Exit
 from sandberth.control.sandboxes.reconcile.remarks import cold_start_reason
 from sandberth.kube.resources.sandbox import SandboxStatus
@@ -99,12 +100,38 @@ def test_oom_reason_advises_more_memory_only_if_the_program_itself_was_killed(co
 async def test_run_says_if_an_option_implicitly_skips_the_entrypoint(options, workdir, monkeypatch, caplog):
     for step in ("_prepare", "_leave"):
         monkeypatch.setattr(running, step, AsyncMock())
-    client = SimpleNamespace(sandbox=lambda **_: nullcontext(SimpleNamespace(name="box")))
+    client = SimpleNamespace(sandbox=lambda **_: nullcontext(SimpleNamespace(name="box")), sizing=Mock())
     caplog.set_level("INFO", running.LOG.name)
 
     await running.run(client, replace(options, fields={"cpu": 1, "memory": "1Gi"}, copies=[], workdir=workdir))
 
     assert ("skips the image's entrypoint" in caplog.text) is bool(workdir)
+
+
+@pytest.mark.parametrize(
+    ("limit", "level", "refresh", "reads", "is_logged"),
+    [
+        ({"memory_limit": "4Gi"}, "INFO", None, 1, True),
+        ({"memory_limit": "4Gi"}, "INFO", SandberthError("it is unreachable"), 1, False),
+        ({"memory_limit": "4Gi"}, "WARNING", None, 0, False),
+        ({}, "INFO", None, 0, False),
+    ],
+    ids=["record", "failed read", "quiet", "no limit"],
+)
+async def test_run_ends_with_what_its_sandbox_has_held(  # noqa: PLR0917
+    options, monkeypatch, caplog, limit, level, refresh, reads, is_logged
+):
+    monkeypatch.setattr(running, "_prepare", AsyncMock())
+    monkeypatch.setattr(running, "_foreground", AsyncMock(return_value=3))
+    status = SandboxStatus(held_memory="3Gi")
+    sandbox = SimpleNamespace(name="box", status=status, refresh=AsyncMock(side_effect=refresh))
+    client = SimpleNamespace(sandbox=lambda **_: nullcontext(sandbox), sizing=Mock())
+    caplog.set_level(level, running.LOG.name)
+
+    code = await running.run(client, replace(options, fields={"cpu": 1, "memory": "1Gi"} | limit, detach=False))
+
+    assert (code, sandbox.refresh.call_count) == (3, reads)
+    assert ("box held about 3Gi of memory, but reserved 1Gi" in caplog.messages) is is_logged
 
 
 @pytest.mark.parametrize("name", ["-", "-x", "a\\b", "two words"])

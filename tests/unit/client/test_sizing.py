@@ -1,0 +1,240 @@
+"""Tests when the client advises a larger reservation, and that the read for this stays out of the deletes' way."""
+
+import asyncio
+import logging
+from contextlib import AsyncExitStack, ExitStack, suppress
+
+import pytest
+
+from sandberth import AsyncClient, Client
+from sandberth.client import sizing
+from sandberth.client.milestones import Snapshot
+from tests.unit.client.sandbox_server import sandbox_server
+
+SIZE = {"image": "busybox", "cpu": 1, "memory": "512Mi"}
+BUILD = SIZE | {"memory_limit": "4Gi"}
+ADVICE = "Most Sandboxes that reserve 512Mi have held about {}, so a large batch may lose some: {}"
+
+
+@pytest.fixture
+def server(caplog):
+    caplog.set_level("WARNING", sizing.LOG.name)
+    with sandbox_server() as server:
+        yield server
+
+
+@pytest.fixture
+async def client(server):
+    async with AsyncClient(access=server.access) as client:
+        yield client
+
+
+@pytest.fixture
+def endless_reads(server, monkeypatch):
+    monkeypatch.setattr(sizing, "LAST_READ_SECONDS", 600)
+    server.hanging.add("GET")
+
+
+def set_status(server, name, held, **status):
+    body = server.sandboxes[name]
+    body["metadata"]["resourceVersion"] = "2"
+    body["status"] |= {"startedAt": "2030-01-01T00:00:00Z", "resources": {"cpu": "1", "memory": "512Mi"}, **status}
+    if held:
+        body["status"]["heldMemory"] = held
+
+
+async def run_batch(client, server, records, fields=BUILD, **status):
+    """Create a Sandbox for each record, and then delete one after the other."""
+    sandboxes = [await client.create(**fields) for _ in records]
+    for sandbox, held in zip(sandboxes, records, strict=True):
+        set_status(server, sandbox.name, held, **status)
+        await sandbox.delete()
+
+
+@pytest.mark.parametrize(
+    ("records", "advised"),
+    [
+        (["2Gi"] * 8, "2Gi"),
+        (["3Gi", "1Gi", "1536Mi"], "1536Mi"),
+        (["5Gi"] * 3, "4Gi"),
+        ([None, None, "2Gi", "2Gi", "2Gi"], "2Gi"),
+        (["2Gi"] * 2, None),
+        (["2Gi"] * 3 + [None] * 3, None),
+        (["a lot"] * 3, None),
+    ],
+    ids=["once", "median", "at most the limit", "majority", "too few", "half, which end first", "no quantity"],
+)
+async def test_client_advises_the_median_if_three_and_over_half_have_a_record(client, server, caplog, records, advised):
+    await run_batch(client, server, records)
+
+    assert caplog.messages == ([ADVICE.format(advised, f'set memory="{advised}"')] if advised else [])
+    assert not server.sandboxes
+
+
+async def test_each_size_is_counted_apart_and_read_only_until_its_warning(client, server, caplog):
+    await run_batch(client, server, [None] * 5, BUILD | {"cpu": 2})
+    await run_batch(client, server, ["2Gi"] * 5)
+    await run_batch(client, server, ["2Gi"] * 5)
+    await run_batch(client, server, ["3Gi"] * 3, BUILD | {"memory_limit": "8Gi"})
+
+    assert len(caplog.messages) == 2
+    assert server.requests["GET"] == 5 + 3 + 0 + 3
+
+
+@pytest.mark.parametrize("status", [{"phase": "Failed"}, {"startedAt": None}], ids=["failed", "never started"])
+async def test_sandboxes_that_did_not_run_to_their_end_are_left_out(client, server, caplog, status):
+    await run_batch(client, server, ["1Gi"] * 3 + [None] * 5, **status)
+    await run_batch(client, server, ["2Gi"] * 3)
+
+    assert caplog.messages == [ADVICE.format("2Gi", 'set memory="2Gi"')]
+
+
+@pytest.mark.parametrize(("limits", "advised"), [(["2Gi", "500Mi"], "2548Mi"), (["2Gi", None], "3Gi")])
+async def test_advice_for_a_template_names_its_requests_within_their_limits(client, server, caplog, limits, advised):
+    resources = [{"requests": {"memory": "256Mi"}, "limits": {"memory": each} if each else {}} for each in limits]
+    containers = [{"name": f"c{number}", "image": "a", "resources": each} for number, each in enumerate(resources)]
+
+    await run_batch(client, server, ["3Gi"] * 3, {"template": {"containers": containers}})
+
+    assert caplog.messages == [ADVICE.format(advised, f"raise their containers' memory requests to a sum of {advised}")]
+
+
+@pytest.mark.parametrize("containers", [None, "text", ["text"], [{"resources": 1}]])
+async def test_malformed_template_does_not_keep_a_sandbox_from_being_deleted(client, server, containers):
+    await run_batch(client, server, ["3Gi"] * 3, {"template": {"spec": {"containers": containers}}})
+
+    assert not server.sandboxes
+
+
+async def test_advice_names_the_pool_if_any_sandbox_has_started_warm(client, server, caplog):
+    await run_batch(client, server, ["2Gi"], placement={"pool": "builds"})
+    await run_batch(client, server, ["2Gi"] * 2)
+
+    assert caplog.messages == [ADVICE.format("2Gi", 'set memory="2Gi", and reserve the same in SandboxPool builds')]
+
+
+def test_blocks_and_deletes_by_name_count_also_in_the_blocking_client(server, caplog):
+    with Client(access=server.access) as client:
+        with client.open(**BUILD) as sandbox:
+            set_status(server, sandbox.name, "2Gi")
+        with suppress(ValueError), client.open(**BUILD) as sandbox:
+            set_status(server, sandbox.name, "2Gi")
+            raise ValueError("the build has failed")
+        client.create(name="box", **BUILD)
+        set_status(server, "box", "2Gi")
+        client.delete("box")
+
+    assert len(caplog.messages) == 1
+
+
+async def test_jobs_count_when_they_are_seen_to_finish_and_only_once(client, server, caplog):
+    for count in range(3):
+        assert not caplog.messages
+        job = await client.create(**BUILD)
+        set_status(server, job.name, "2Gi", phase="Succeeded")
+        await job.wait("finished")
+        await job.wait("finished")
+        assert len(caplog.messages) == (count == 2)
+
+
+async def test_only_own_sandboxes_that_can_exceed_their_reservation_are_read(client, server):
+    async with AsyncClient(access=server.access) as other:
+        await other.create(name="theirs", **BUILD)
+
+    await client.delete("theirs")
+    await run_batch(client, server, [None], SIZE)
+
+    assert server.requests["GET"] == 0
+
+
+async def test_delete_of_an_earlier_sandbox_does_not_count_the_one_that_has_its_name(client, server):
+    earlier = await client.create(name="box", **BUILD)
+    del server.sandboxes["box"]
+    await client.create(name="box", **BUILD)
+
+    await earlier.delete()
+
+    assert server.requests["GET"] == 0
+
+
+@pytest.mark.parametrize("failure", [(403, "Forbidden"), (429, "TooManyRequests"), (503, "ServiceUnavailable")])
+async def test_failed_read_is_not_repeated_and_the_delete_follows(client, server, failure):
+    server.failures["GET"] = failure
+
+    await run_batch(client, server, ["2Gi"])
+
+    assert (server.requests["GET"], server.sandboxes) == (1, {})
+
+
+async def test_slow_read_is_given_up_and_does_not_use_up_the_timeout_of_the_delete(server):
+    server.hanging.add("GET")
+    async with AsyncClient(access=server.access, request_timeout=0.9 * sizing.LAST_READ_SECONDS) as client:
+        await run_batch(client, server, ["2Gi"])
+
+    assert not server.sandboxes
+
+
+async def test_deletes_that_have_to_queue_make_no_read(client, server):
+    sandboxes = await asyncio.gather(*(client.create(**BUILD) for _ in range(100)))
+
+    await asyncio.gather(*(each.delete() for each in sandboxes))
+
+    assert (server.requests["GET"], server.sandboxes) == (16, {})
+
+
+@pytest.mark.usefixtures("endless_reads")
+@pytest.mark.parametrize("cancelled", ["create", "block", "read", "own cleanup"])
+async def test_cancellation_deletes_without_waiting_for_a_read(client, server, cancelled):
+    async def job():
+        async with AsyncExitStack() as stack:
+            if cancelled == "own cleanup":
+                stack.push_async_callback((await client.create(**BUILD)).delete)
+            else:
+                await stack.enter_async_context(client.sandbox(until=None, **BUILD))
+            if cancelled != "read":
+                is_due.set()
+                await asyncio.Event().wait()
+
+    is_due = asyncio.Event()
+    task = asyncio.create_task(job())
+    if cancelled == "create":
+        await asyncio.sleep(0)
+    else:
+        await (asyncio.to_thread(server.is_hanging.wait, 10) if cancelled == "read" else is_due.wait())
+
+    task.cancel()
+    await asyncio.wait([task], timeout=10)
+
+    assert task.cancelled()
+    assert (server.requests["GET"], server.requests["DELETE"]) == (cancelled == "read", 1)
+
+
+@pytest.mark.parametrize("ending", ["Ctrl-C", "close"])
+def test_interrupted_block_of_the_blocking_client_makes_no_read(server, ending):
+    with suppress(KeyboardInterrupt), Client(access=server.access) as client, ExitStack() as stack:
+        stack.enter_context(client.sandbox(until=None, **BUILD))
+        if ending == "Ctrl-C":
+            raise KeyboardInterrupt
+        client.close()
+
+    assert (server.requests["GET"], server.sandboxes) == (0, {})
+
+
+def test_counts_stay_bounded_if_sandboxes_of_ever_new_sizes_are_left_to_a_ttl(monkeypatch):
+    monkeypatch.setattr(sizing, "_MAX_SANDBOXES", 50)
+    monkeypatch.setattr(sizing, "_MAX_SIZES", 10)
+    counts = sizing.Sizing(None, "default")
+
+    for number in range(200):
+        metadata = {"name": f"box-{number}", "uid": str(number)}
+        counts.add(Snapshot({"metadata": metadata, "spec": {"resources": {"memoryLimit": f"{number}Gi"}}}))
+
+    assert (len(counts._uncounted), len(counts._tallies)) == (50, 10)
+
+
+def test_advice_goes_to_stderr_if_the_program_has_no_handler(monkeypatch, capsys):
+    monkeypatch.setattr(logging.getLogger(), "handlers", [])
+
+    sizing.LOG.warning("reserve more")
+
+    assert capsys.readouterr().err == "reserve more\n"
