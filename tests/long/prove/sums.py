@@ -18,6 +18,7 @@ RUNNING_SUMS = (
     "optimistic.in_progress",
     "requested",
     "burst_memory",
+    "unrequested_memory",
     "sandbox_cpu_limits",
     "foreign",
     "placed",

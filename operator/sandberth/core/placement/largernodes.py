@@ -7,7 +7,7 @@ from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.overcommitment import hidden_memory
 from sandberth.core.placement.parameters import Parameters
-from sandberth.core.usage.profiles import MEMORY
+from sandberth.core.usage.profiles import MEMORY, Profile
 
 _MIN_LARGER_RATIO = 1.1  # Nodes of the same type differ a little in their memory.
 
@@ -30,12 +30,32 @@ def needs_larger_node(node: Node, requirements: Requirements, parameters: Parame
 
     # An estimate may be wrong, so the Sandbox waits only if another node has more to offer.
     min_left = _MIN_LARGER_RATIO * left
+    # Pods of 24Gi fill the large node. Unless the rest of their Job waits for them, it goes to a node of 16Gi, one by
+    # one. But the Pod's own limit or size must exceed that node, or one heavy Pod without any would stop its namespace.
+    may_exceed_node = requirements.profile.memory_limit_bytes > left
+    waits_for_similar_on = requirements.offered_nodes if may_exceed_node else None
+    # Equal nodes are judged as they are, because copying each of them for each empty one would take seconds.
+    min_larger_bytes = _MIN_LARGER_RATIO * node.facts.allocatable.memory_bytes
     for peer in node.fleet.largest_first():
-        if peer.facts.allocatable.memory_bytes < min_left:
+        peer_bytes = peer.facts.allocatable.memory_bytes
+        if peer_bytes < min_left:
             break
-        if memory_left(peer, now_s) >= min_left and _could_take(peer, requirements, parameters, now_s):
+        later = peer
+        if peer_bytes >= min_larger_bytes and waits_for_similar_on and peer.facts.name in waits_for_similar_on:
+            later = _without_similar_pods(peer, requirements.profile)
+        if memory_left(later, now_s) >= min_left and _could_take(later, requirements, parameters, now_s):
             return True
     return False
+
+
+def _without_similar_pods(node: Node, profile: Profile) -> Node:
+    """Return a node as it is once similar plain Pods have ended. Others may be services that never end."""
+    plain = (pod for pod in node.usage.pods.values() if pod.profile.is_plain)
+    of_namespace = (pod for pod in plain if pod.profile.namespace == profile.namespace)
+    similar = {pod.key for pod in of_namespace if pod.profile.size_class == profile.size_class}
+    if not similar:
+        return node
+    return node.with_only(each for key, each in node.account.allocations.items() if key not in similar)
 
 
 def _could_take(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
