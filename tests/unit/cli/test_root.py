@@ -104,6 +104,13 @@ def test_usage_error_is_the_same_in_a_process_of_its_own(run_in_process, command
     assert (result.returncode, result.stdout, result.stderr) == (2, "", expected.stderr)
 
 
+@pytest.mark.parametrize("job", ["job/build", "job.batch/build", "jobs build"])
+def test_explain_says_how_to_list_the_pods_of_a_job(run_in_process, job: str) -> None:
+    result = run_in_process("explain", *job.split())
+
+    assert "`kubectl get pods -l job-name=build` lists them" in " ".join(result.stderr.split())
+
+
 @pytest.mark.slow
 def test_cli_error_message_neutralises_newlines_and_terminal_escape_sequences() -> None:
     result = run("list", "--kubeconfig", "/no\nwhere\x1b]0;title\x07")
