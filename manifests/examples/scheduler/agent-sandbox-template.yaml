@@ -7,7 +7,7 @@ metadata:
 spec:
   podTemplate:
     metadata:
-      annotations: {sandberth.dev/nominal-memory: 900Mi}  # its size, until similar Pods have been measured
+      annotations: {sandberth.dev/nominal-memory: 900Mi}  # the least that a new Pod counts with
     spec:
       schedulerName: sandberth
       containers:

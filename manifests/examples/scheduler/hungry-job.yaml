@@ -8,7 +8,7 @@ spec:
   completions: 3
   template:
     metadata:
-      annotations: {sandberth.dev/nominal-memory: 900Mi}  # its size, until similar Pods have been measured
+      annotations: {sandberth.dev/nominal-memory: 900Mi}  # the least that a new Pod counts with
     spec:
       schedulerName: sandberth
       restartPolicy: Never
