@@ -3,7 +3,11 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-_LEAVING_TAINTS = ("karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler")
+_LEAVING_TAINTS = (
+    "karpenter.sh/disrupted",
+    "ToBeDeletedByClusterAutoscaler",
+    "cloud.google.com/impending-node-termination",
+)
 _SYSTEM_TAINTS = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", "CriticalAddonsOnly")
 # A node that is still starting has a taint with one of these keys or prefixes. Nobody should tolerate them.
 _STARTING_TAINTS = (
@@ -11,6 +15,7 @@ _STARTING_TAINTS = (
     "node.cloudprovider.kubernetes.io/uninitialized",
     "startup-taint.cluster-autoscaler.kubernetes.io/",
     "ignore-taint.cluster-autoscaler.kubernetes.io/",
+    "readiness.k8s.io/",
 )
 # Kubernetes sets these taints while a node is in a bad state. A Pod that tolerates them would fail there.
 _CONDITION_TAINTS = ("node.kubernetes.io/", "node.cloudprovider.kubernetes.io/shutdown")

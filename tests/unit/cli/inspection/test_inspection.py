@@ -218,6 +218,7 @@ def test_placement_explanation_names_the_untolerated_taint_or_the_missing_label(
     [
         (["ebs.csi.aws.com/agent-not-ready"], 1, "the node is still"),
         (["karpenter.sh/unregistered", "startup-taint.cluster-autoscaler.kubernetes.io/cni"], 2, "the node is still"),
+        (["readiness.k8s.io/network-unavailable"], 1, "the node is still"),
         (["team", "karpenter.sh/unregistered"], 1, "tolerate"),
     ],
 )
@@ -253,8 +254,9 @@ def test_advice_to_tolerate_names_neither_a_condition_nor_a_node_that_does_not_m
     assert obstacle.remedy.startswith("tolerate")
 
 
-def test_placement_explanation_does_not_advise_to_uncordon_a_node_that_is_being_removed() -> None:
-    leaving = a_node(taints=(Taint("karpenter.sh/disrupted", "", "NoSchedule"),))
+@pytest.mark.parametrize("key", ["karpenter.sh/disrupted", "cloud.google.com/impending-node-termination"])
+def test_placement_explanation_does_not_advise_to_uncordon_a_node_that_is_being_removed(key: str) -> None:
+    leaving = a_tainted_node("node-a", key)
 
     assert obstacle_for(a_fleet(leaving)).remedy == "wait for another node, or add one"
     assert obstacle_for(a_fleet(leaving, a_node("node-b", cordoned=True))).remedy == "kubectl uncordon node-b"

@@ -44,6 +44,13 @@ async def explained(pod, events=()):
             "NodeComing",
             "12:05",
         ),
+        ([an_event("eks-auto-mode/compute", "Nominated", "on: nodeclaim/a")], "NodeComing", "is adding a node"),
+        ([an_event("eks-auto-mode/compute", "FailedScheduling", "no instance type")], "NoNodeAdded", "no instance"),
+        (
+            [an_event("cluster-autoscaler", reason, "GCE quota") for reason in ("TriggeredScaleUp", "FailedScaleUp")],
+            "NoNodeAdded",
+            "has failed to add a node",
+        ),
         ([an_event("default-scheduler", "FailedScheduling"), {"source": {}}], "NoAnswer", "docs/autoscalers.md"),
         (None, "Forbidden", "the role view in this namespace"),
     ],

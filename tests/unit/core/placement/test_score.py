@@ -12,6 +12,7 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Constraints, PodToleration, Rejection
 from sandberth.core.nodes.facts import Taint
 from sandberth.core.placement.candidates import MAX_NODES_SEARCHED
+from sandberth.core.placement.eligibility import admits_claim
 from sandberth.core.placement.load import Terms
 from sandberth.core.resources import Requests
 from tests.support.builders import GIB, NOW_S, a_fleet, a_node, an_allocatable, some_requirements
@@ -63,12 +64,17 @@ def test_node_that_is_smaller_than_the_sandbox_is_avoided_even_if_it_is_the_olde
     assert fill(fleet, requirements, replace(SCORED, target_load_percent=75)) == list("bbbaa")
 
 
-@pytest.mark.parametrize("key", ["", "karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler"])
+@pytest.mark.parametrize(
+    "key",
+    ["", "karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler", "cloud.google.com/impending-node-termination"],
+)
 def test_node_that_is_being_removed_counts_as_cordoned_whatever_is_tolerated(key):
     node = a_node("a", taints=(Taint(key, "", "NoSchedule"),)) if key else replace(a_node("a"), deleting=True)
     tolerant = some_requirements(constraints=Constraints(tolerations=(PodToleration(operator="Exists"),)))
+    fleet = a_fleet(node)
 
-    assert why_not(a_fleet(node), tolerant) is Rejection.CORDONED
+    assert why_not(fleet, tolerant) is Rejection.CORDONED
+    assert not admits_claim(fleet.by_name("a"), tolerant, SCORED, NOW_S)
 
 
 def test_search_for_a_node_that_is_not_busy_is_limited():

@@ -19,7 +19,10 @@ _ANSWERS = {
     ("karpenter", "FailedScheduling"): ("NoNodeAdded", "Karpenter adds no node for it"),
     ("cluster-autoscaler", "TriggeredScaleUp"): ("NodeComing", "Cluster Autoscaler is adding a node for it"),
     ("cluster-autoscaler", "NotTriggerScaleUp"): ("NoNodeAdded", "Cluster Autoscaler adds no node for it"),
+    # GKE sends this after TriggeredScaleUp, if the quota or the zone's stock is exhausted.
+    ("cluster-autoscaler", "FailedScaleUp"): ("NoNodeAdded", "Cluster Autoscaler has failed to add a node for it"),
 }
+_MANAGED_SOURCES = {"eks-auto-mode/compute": "karpenter"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +71,9 @@ async def _autoscaler_answer(client: Client, pod: Object) -> Answer:
     answers = [event for event in events if _kind_of(event) in _ANSWERS]
     if not answers:
         return Answer("NoAnswer", "No autoscaler has answered in an Event; see docs/autoscalers.md if this lasts")
-    latest = max(answers, key=lambda event: event.get("lastTimestamp") or "")
+    # Timestamps have whole seconds, and a failure can follow its trigger within one. Lists are sorted by name, and an
+    # Event's name ends with the time of its creation, so the last of equals is the newest.
+    latest = max(reversed(answers), key=lambda event: event.get("lastTimestamp") or "")
     reason, words = _ANSWERS[_kind_of(latest)]
     # Karpenter names a Node besides the NodeClaim if it counts on one that has already joined the cluster.
     if latest["reason"] == "Nominated" and " node/" in latest.get("message", ""):
@@ -78,4 +83,5 @@ async def _autoscaler_answer(client: Client, pod: Object) -> Answer:
 
 
 def _kind_of(event: Object) -> tuple[str, str]:
-    return (event.get("source") or {}).get("component", ""), event.get("reason", "")
+    source = (event.get("source") or {}).get("component", "")
+    return _MANAGED_SOURCES.get(source, source), event.get("reason", "")
