@@ -105,8 +105,9 @@ class _Call(Generic[T]):
 class _LoopThread(threading.Thread):
     """One run of the event loop. However it ends, every call that it has accepted gets an outcome."""
 
-    def __init__(self) -> None:
+    def __init__(self, hurry: Callable[[], None]) -> None:
         super().__init__(name="sandberth-client", daemon=True)
+        self._hurry = hurry
         self._process_id = os.getpid()
         self._loop = asyncio.new_event_loop()
         self._loop.set_default_executor(ThreadPerCall())
@@ -136,9 +137,8 @@ class _LoopThread(threading.Thread):
                 "share one Client between all tasks, or use workers with real threads or processes"
             ) from error
 
-    def close(self, cleanup: Cleanup, hurry: Callable[[], None] | None) -> None:
-        if hurry is not None:
-            self._schedule(hurry)
+    def close(self, cleanup: Cleanup) -> None:
+        self._schedule(self._hurry)
         self._request_end(cleanup)
         # The garbage collector may close the Client in this very thread, and a thread cannot join itself.
         if threading.current_thread() is not self:
@@ -147,6 +147,8 @@ class _LoopThread(threading.Thread):
     def call(self, coroutine: Coroutine[Any, Any, T], caller: Caller) -> T:
         call = _Call(coroutine)
         try:
+            if isinstance(sys.exception(), KeyboardInterrupt):  # The caller is cleaning up, as in a `finally` block.
+                self._schedule(self._hurry)
             self._submit(call)  # The coroutine may be running before this returns.
             caller.wait_for(call.outcome)
         except BaseException as interruption:
@@ -244,9 +246,13 @@ class _LoopThread(threading.Thread):
 
 
 class BackgroundLoop:
-    """An event loop in a daemon thread that runs coroutines for other threads. The first call starts the thread."""
+    """An event loop in a daemon thread that runs coroutines for other threads. The first call starts the thread.
 
-    def __init__(self) -> None:
+    `hurry` is called in the loop before it closes, and before a cleanup after Ctrl-C, to skip what is optional.
+    """
+
+    def __init__(self, hurry: Callable[[], None] = lambda: None) -> None:
+        self._hurry = hurry
         self._lock = threading.RLock()
         self._thread: _LoopThread | None = None
 
@@ -262,11 +268,8 @@ class BackgroundLoop:
         """Do what `call` does, from another event loop. Cancelling this is like an interruption."""
         return await self._start_for(coroutine).call_async(coroutine)
 
-    def close(self, cleanup: Cleanup, hurry: Callable[[], None] | None = None) -> None:
-        """Cancel calls, leave open contexts, run `cleanup` and end the thread. A later call starts a new thread.
-
-        `hurry` runs in the loop before all that, so that the contexts can skip what is optional.
-        """
+    def close(self, cleanup: Cleanup) -> None:
+        """Cancel calls, leave open contexts, run `cleanup` and end the thread. A later call starts a new thread."""
         if self._is_unreachable():
             return
         with self._lock:
@@ -274,9 +277,7 @@ class BackgroundLoop:
         if thread is None:
             return
         try:
-            thread.close(
-                cleanup, hurry
-            )  # Calls fail meanwhile, because a second loop would share this one's connections.
+            thread.close(cleanup)  # Calls fail meanwhile, because a second loop would share this one's connections.
         finally:
             with self._lock:
                 if self._thread is thread:
@@ -289,7 +290,7 @@ class BackgroundLoop:
             raise RuntimeError("a Client that has been used does not survive a fork: make one in the child process")
         with self._lock:
             if self._thread is None:
-                thread = _LoopThread()
+                thread = _LoopThread(self._hurry)
                 thread.open()
                 self._thread = thread
             if threading.current_thread() is self._thread:

@@ -17,12 +17,11 @@ from typing import Any
 from sandberth.client.lastresort import LastResort
 from sandberth.client.milestones import Snapshot
 from sandberth.client.requests import SandboxApi
+from sandberth.client.tasks import finish
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import format_bytes, whole_bytes
 from sandberth.core.resources import Resources
 from sandberth.core.usage.advice import advised_memory_bytes
-from sandberth.kube.api.client import Client as Connection
-from sandberth.kube.api.client import whole_object
 from sandberth.kube.api.paths import sandbox_path
 from sandberth.kube.names import Phase
 from sandberth.kube.resources.podrequests import spec_nominal, spec_requests
@@ -32,6 +31,7 @@ Remedy = Callable[[int], str]  # Tells the user how to reserve this many bytes.
 LOG = logging.getLogger(__name__)
 LOG.addHandler(LastResort())
 LAST_READ_SECONDS = 1.0
+_MAX_DELETES_WITH_READ = 16
 # A service may create Sandboxes of ever new sizes for weeks, and leave their deletion to a TTL. The oldest are dropped.
 _MAX_SANDBOXES = 5000
 _MAX_SIZES = 1000
@@ -60,6 +60,9 @@ class Sizing:
     """Holds the counts of one client. It is no part of the public API."""
 
     def __init__(self, requests: SandboxApi, namespace: str) -> None:
+        # The task that has entered the client. Ctrl-C cancels it, but not the tasks that it starts for its cleanup.
+        self.owner: asyncio.Task[Any] | None = None
+        self._deletes_with_read = 0
         self._requests = requests
         self._namespace = namespace
         self._tallies: OrderedDict[str, _Tally] = OrderedDict()
@@ -119,29 +122,53 @@ class Sizing:
 
     async def count_and_delete(self, name: str, uid: str | None = None) -> bool:
         """Delete a Sandbox as `SandboxApi.delete` does, and count it first if that costs little."""
+        delete = partial(self._requests.delete, self._namespace, name, uid)
         sandbox = self._uncounted.get(name)
         if sandbox is None or uid not in {None, sandbox.uid}:
-            return await self._requests.delete(self._namespace, name, uid)
-        read = partial(self._read_and_count, name, sandbox)
+            return await delete()
+        if not self._may_read(sandbox):
+            self.leave_out(name)
+            return await delete()
+
+        # The read and its delete take no slot of the client. Slow reads would otherwise hold up all other deletes.
+        self._deletes_with_read += 1
         try:
-            return await self._requests.delete(self._namespace, name, uid, if_not_busy=read)
+            try:
+                await self._read_and_count(name, sandbox)
+            except asyncio.CancelledError:
+                # Without the read, the delete would have been sent by now.
+                with suppress(SandberthError, TimeoutError):
+                    await finish(asyncio.wait_for(delete(needs_slot=False), LAST_READ_SECONDS))
+                raise
+            return await delete(needs_slot=False)
+        finally:
+            self._deletes_with_read -= 1
+
+    def is_interrupted(self) -> bool:
+        """Return whether this task, or the one that owns the client, is cleaning up after a cancellation."""
+        return any(task is not None and task.cancelling() for task in (asyncio.current_task(), self.owner))
+
+    def _may_read(self, sandbox: _Uncounted) -> bool:
+        is_being_read = sandbox.read_timeout is not None
+        is_busy = self._requests.is_busy or self._deletes_with_read >= _MAX_DELETES_WITH_READ
+        return not (sandbox.tally.has_warned or is_being_read or is_busy or self.is_interrupted())
+
+    async def _read_and_count(self, name: str, sandbox: _Uncounted) -> None:
+        """Try once. Whatever goes wrong, the Sandbox must still be deleted."""
+        try:
+            with suppress(Exception):
+                self.count(Snapshot(await self._read(name, sandbox)))
         finally:
             if self._uncounted.get(name) is sandbox:
                 self.leave_out(name)
 
-    async def _read_and_count(self, name: str, sandbox: _Uncounted, connection: Connection) -> None:
-        is_wanted = self._uncounted.get(name) is sandbox and not sandbox.tally.has_warned
-        is_being_read = sandbox.read_timeout is not None
-        if not is_wanted or is_being_read or _is_cancelled():
-            return
-        path = sandbox_path(self._namespace, name)
-        with suppress(SandberthError, TimeoutError):
-            try:
-                async with asyncio.timeout(LAST_READ_SECONDS) as sandbox.read_timeout:
-                    body = await connection.get(path)
-            finally:
-                sandbox.read_timeout = None
-            self.count(Snapshot(whole_object(body, "GET", path)))
+    async def _read(self, name: str, sandbox: _Uncounted) -> dict[str, Any]:
+        try:
+            async with asyncio.timeout(LAST_READ_SECONDS) as sandbox.read_timeout:
+                connection = await self._requests.connection()
+                return await connection.get(sandbox_path(self._namespace, name))
+        finally:
+            sandbox.read_timeout = None
 
     def _ensure_tally(self, size: str) -> _Tally:
         tally = self._tallies.setdefault(size, _Tally())
@@ -149,12 +176,6 @@ class Sizing:
         if len(self._tallies) > _MAX_SIZES:
             self._tallies.popitem(last=False)
         return tally
-
-
-def _is_cancelled() -> bool:
-    """Return whether this task is cleaning up after a cancellation, such as Ctrl-C."""
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0
 
 
 def _size_of(spec: Mapping[str, Any]) -> str:

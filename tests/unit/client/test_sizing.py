@@ -9,6 +9,7 @@ import pytest
 from sandberth import AsyncClient, Client
 from sandberth.client import sizing
 from sandberth.client.milestones import Snapshot
+from sandberth.client.tasks import cancel
 from tests.unit.client.sandbox_server import sandbox_server
 
 SIZE = {"image": "busybox", "cpu": 1, "memory": "512Mi"}
@@ -174,7 +175,7 @@ async def test_slow_read_is_given_up_and_does_not_use_up_the_timeout_of_the_dele
     assert not server.sandboxes
 
 
-async def test_deletes_that_have_to_queue_make_no_read(client, server):
+async def test_only_the_first_few_of_many_deletes_make_a_read(client, server):
     sandboxes = await asyncio.gather(*(client.create(**BUILD) for _ in range(100)))
 
     await asyncio.gather(*(each.delete() for each in sandboxes))
@@ -207,6 +208,58 @@ async def test_cancellation_deletes_without_waiting_for_a_read(client, server, c
 
     assert task.cancelled()
     assert (server.requests["GET"], server.requests["DELETE"]) == (cancelled == "read", 1)
+
+
+async def test_slow_reads_hold_up_no_other_delete(client, server, monkeypatch):
+    monkeypatch.setattr(sizing, "LAST_READ_SECONDS", 600)
+    sandboxes = await asyncio.gather(*(client.create(**BUILD) for _ in range(40)))
+    server.hanging.add("GET")
+
+    deletes = [asyncio.create_task(each.delete()) for each in sandboxes]
+    await asyncio.wait(deletes[16:], timeout=10)
+    assert len(server.sandboxes) == 16
+
+    await cancel(*deletes)
+    assert not server.sandboxes  # A delete is sent although its read was cancelled.
+
+
+@pytest.mark.usefixtures("endless_reads")
+@pytest.mark.parametrize("cleanup", ["tasks", "exit stack"])
+async def test_cleanup_of_a_cancelled_program_makes_no_read(server, cleanup):
+    async def main():
+        async with AsyncClient(access=server.access) as client:
+            stack = AsyncExitStack()
+            sandbox = await stack.enter_async_context(client.sandbox(until=None, **BUILD))
+            try:
+                asyncio.current_task().cancel()
+                await asyncio.sleep(0)
+            finally:
+                await asyncio.gather(*[sandbox.delete()] if cleanup == "tasks" else [])
+                await stack.aclose()
+
+    await asyncio.wait([asyncio.create_task(main())], timeout=10)
+
+    assert (server.requests["GET"], server.sandboxes) == (0, {})
+
+
+def test_blocking_delete_after_ctrl_c_makes_no_read(server):
+    with suppress(KeyboardInterrupt), Client(access=server.access) as client:
+        sandbox = client.create(**BUILD)
+        try:
+            raise KeyboardInterrupt
+        finally:
+            sandbox.delete()
+
+    assert (server.requests["GET"], server.sandboxes) == (0, {})
+
+
+async def test_unreadable_response_does_not_keep_a_sandbox_from_being_deleted(client, server):
+    sandbox = await client.create(**BUILD)
+    server.sandboxes[sandbox.name] = {"metadata": {"resourceVersion": "1"}}
+
+    await sandbox.delete()
+
+    assert not server.sandboxes
 
 
 @pytest.mark.parametrize("ending", ["Ctrl-C", "close"])
