@@ -106,9 +106,9 @@ def test_usage_error_is_the_same_in_a_process_of_its_own(run_in_process, command
 
 @pytest.mark.parametrize("job", ["job/build", "job.batch/build", "jobs build"])
 def test_explain_says_how_to_list_the_pods_of_a_job(run_in_process, job: str) -> None:
-    result = run_in_process("explain", *job.split())
+    result = run_in_process("explain", *job.split(), "-n", "team")
 
-    assert "`kubectl get pods -l job-name=build` lists them" in " ".join(result.stderr.split())
+    assert "`kubectl get pods -l job-name=build -n team` lists them" in " ".join(result.stderr.split())
 
 
 @pytest.mark.slow

@@ -30,7 +30,7 @@ def wait_record(waiter: Waiter, fleet: Fleet, parameters: Parameters, now_s: flo
 
 def _figures(ceiling: Ceiling, waiter: Waiter, fleet: Fleet, parameters: Parameters, now_s: float) -> dict[str, Any]:
     resource = ceiling.resource
-    requirements = waiter.plain.requirements
+    requirements = waiter.plain.requirements.for_one_decision()
     checks = {
         node.facts.name: check_new_pod(resource, node, requirements, parameters, now_s)
         for node in fleet.by_names(sorted(waiter.plain.node_names))

@@ -5,7 +5,7 @@ the effective requests of all Pods. Neither sum depends on the accounting mode, 
 `ceilings` guards what Sandboxes use beyond their reservations.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from sandberth.core.accounting.sums import MIN_SCORED_CPU
 from sandberth.core.nodes.constraints import Constraints, Rejection
@@ -40,6 +40,8 @@ class Requirements:
     namespace: str = ""
     is_plain: bool = False  # It is no Sandbox, but a Pod that the extender scores.
     offered_nodes: frozenset[str] | None = None  # For a plain Pod at the ceilings, those that kube-scheduler offers.
+    # By UID, the nodes as they are without similar Pods (`largernodes.py`). Only `for_one_decision` sets this cache.
+    without_similar_pods: dict[str, Node] | None = field(default=None, compare=False)
     profile: Profile = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -49,6 +51,10 @@ class Requirements:
     @property
     def scored_cpu(self) -> int:
         return max(self.nominal.cpu_millicores, MIN_SCORED_CPU)
+
+    def for_one_decision(self) -> "Requirements":
+        """Return a copy for checking a plain Pod on many nodes. It must not be used after any node has changed."""
+        return replace(self, without_similar_pods={})
 
     def cpu_request_at(self, overcommit_percent: int) -> int:
         if not self.divides_cpu:

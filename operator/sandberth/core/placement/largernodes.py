@@ -42,10 +42,20 @@ def needs_larger_node(node: Node, requirements: Requirements, parameters: Parame
             break
         later = peer
         if peer_bytes >= min_larger_bytes and waits_for_similar_on and peer.facts.name in waits_for_similar_on:
-            later = _without_similar_pods(peer, requirements.profile)
+            later = _cached_without_similar_pods(peer, requirements)
         if memory_left(later, now_s) >= min_left and _could_take(later, requirements, parameters, now_s):
             return True
     return False
+
+
+def _cached_without_similar_pods(node: Node, requirements: Requirements) -> Node:
+    """Copy a large node only once for all small ones. With a hundred of each, a decision would take seconds."""
+    cache = requirements.without_similar_pods
+    if cache is None:
+        return _without_similar_pods(node, requirements.profile)
+    if node.facts.uid not in cache:
+        cache[node.facts.uid] = _without_similar_pods(node, requirements.profile)
+    return cache[node.facts.uid]
 
 
 def _without_similar_pods(node: Node, profile: Profile) -> Node:

@@ -39,8 +39,9 @@ def closed_nodes(
     closed = {name: Rejection.STARTS_FAILING for name in pod.node_names if name not in healthy}
 
     below_ceilings = []
+    requirements = pod.requirements.for_one_decision()
     for node in fleet.by_names(healthy):
-        ceiling = ceiling_for_new_pod(node, pod.requirements, parameters, now_s)
+        ceiling = ceiling_for_new_pod(node, requirements, parameters, now_s)
         if ceiling is None:
             below_ceilings.append(node)
         else:
@@ -52,9 +53,10 @@ def closed_nodes(
         if waiter.priority <= pod.priority or not below_ceilings:
             continue
         usable = _healthy_nodes(fleet, waiter, now_s)
+        of_waiter = waiter.requirements.for_one_decision()
         for node in below_ceilings:
             name = node.facts.name
-            if name in usable and ceiling_for_new_pod(node, waiter.requirements, parameters, now_s) is None:
+            if name in usable and ceiling_for_new_pod(node, of_waiter, parameters, now_s) is None:
                 closed[name] = Rejection.KEPT
         below_ceilings = [node for node in below_ceilings if node.facts.name not in closed]
     return closed

@@ -1,9 +1,11 @@
 """Tests the memory ceiling beside Pods without a limit, and between a large node and one that is too small."""
 
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 
+from sandberth.core.placement.fleet import Node
 from sandberth.kube import names
 from tests.support.builders import GIB, a_node, a_report, a_size, an_allocatable
 from tests.support.ceilingfilter import FilteredCluster, sized
@@ -143,3 +145,18 @@ def test_pod_does_not_wait_for_other_kinds_of_pod_which_may_never_end(service, n
     cluster.run()
 
     assert cluster.add(pod_of("2Gi", "32Gi", size="24Gi"), 8) == ["b"]
+
+
+def test_decision_copies_each_large_node_only_once_for_all_small_ones():
+    large = [f"large-{number}" for number in range(5)]
+    small = [f"small-{number}" for number in range(5)]
+    cluster = MixedCluster(**dict.fromkeys(large, 64), **dict.fromkeys(small, 16))
+    for node in large:
+        cluster.add(JOB, 24, nodes=[node])
+        cluster.add(pod_of("1Gi", "60Gi"), 50, nodes=[node], namespace="other")
+    cluster.run()
+
+    with mock.patch.object(Node, "with_only", autospec=True, side_effect=Node.with_only) as copying:
+        cluster.add(JOB, 24)
+
+    assert copying.call_count == len(large)

@@ -207,7 +207,7 @@ def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) ->
     if lasting:
         remedy = REMEDIES[Rejection.TAINTED]
     elif any(taint.marks_start for taint in taints):
-        remedy = "the node is still starting: wait until the taint is removed, or check its drivers"
+        remedy = "the node is still starting, or one of its drivers is not ready: wait until the taint is removed"
     else:
         remedy = f"repair the condition that the taint stands for: kubectl describe node {node.facts.name}"
     is_mismatch = requirements.constraints.rejection(replace(node.facts, taints=())) is not None
