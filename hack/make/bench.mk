@@ -4,7 +4,8 @@ REPEAT ?= 3
 AT_ONCE ?= 50
 
 .PHONY: bench bench-warm bench-warm-kind bench-copy bench-exec bench-inspect bench-scheduler bench-placement \
-	bench-ceilings bench-memory bench-backlog bench-steady bench-gate scale bench-requests bench-decisions
+	bench-ceilings bench-memory bench-backlog bench-steady bench-gate scale bench-requests bench-decisions \
+	bench-autoscaler
 
 bench: programs ## compare Sandboxes and plain Pods on 100 simulated nodes: build/bench.json (COUNT=1000, REPEAT=3, AT_ONCE=50, AS=tenant, OPTIONS=--help)
 	$(BIN)/sandberth bench --bed bench --bed-nodes 100 --compare sandbox,pod --count $(COUNT) --cpu 1 --memory 1Gi --burst \
@@ -26,6 +27,10 @@ bench-exec: venv ## compare exec with the official Python client's, on the clust
 
 bench-inspect: venv docker frameworks ## 20 Inspect samples at once, with and without reuse of shells, in the kindtest cluster
 	$(BIN)/pytest -q -s tests/long/bench/inspect_samples.py
+
+bench-autoscaler: programs ## node time, losses and waits of agents under Karpenter, as Sandboxes and as plain Pods (about an hour)
+	$(BIN)/python -m tests.long.autoscaler.karpenter
+	$(BIN)/pytest -q -s tests/long/autoscaler/agent_cost.py
 
 # 30 Pods for each node can even out a background of up to 30 times their size. A Pod without requests counts as 100m.
 PAIRS ?= 9

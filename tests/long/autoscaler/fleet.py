@@ -7,7 +7,9 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 
 from sandberth.kube.api.paths import pod_path
+from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.poddecoding import convert_pod
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support.applying import an_image_spec
@@ -23,6 +25,7 @@ class Purchase:
 
     began_at: float
     ended_at: float | None = None
+    node_name: str = ""
 
 
 class Fleet:
@@ -36,7 +39,9 @@ class Fleet:
         self.succeeded: set[str] = set()
         self.evicted: set[str] = set()
         self.scheduled: set[str] = set()  # The Pods that were left to kube-scheduler.
+        self.pods: dict[str, PodFacts] = {}
         self.occupancy = Occupancy(NODE_SIZE)
+        self.max_watch_delay_seconds = 0.0  # Up to a second too high, as a Pod's times are whole seconds.
 
     def sandbox_spec(self, memory: str = "1Gi") -> Object:
         """Return a Sandbox of 4 CPUs. At the default overcommitment it requests one, so a node holds eight."""
@@ -52,14 +57,23 @@ class Fleet:
         """Return the names of the NodeClaims that exist now."""
         return [name for name, purchase in tuple(self.purchases.items()) if purchase.ended_at is None]
 
+    def node_names(self) -> list[str]:
+        return [each.node_name for each in tuple(self.purchases.values()) if each.node_name and each.ended_at is None]
+
     def node_seconds(self) -> float:
         return sum((each.ended_at or time.monotonic()) - each.began_at for each in tuple(self.purchases.values()))
 
     def observe_pod(self, body: Object, *, gone: bool) -> None:
         pod = convert_pod(body)
         self.occupancy.observe(pod, gone=gone)
-        if pod.phase == "Running":
-            self.running_at.setdefault(pod.name, time.monotonic())
+        if gone:
+            self.pods.pop(pod.name, None)
+        else:
+            self.pods[pod.name] = pod
+        if pod.phase == "Running" and pod.name not in self.running_at:
+            self.running_at[pod.name] = time.monotonic()
+            delay_seconds = time.time() - moment(pod.started_at).timestamp()
+            self.max_watch_delay_seconds = max(self.max_watch_delay_seconds, delay_seconds)
         if pod.phase == "Succeeded":
             self.succeeded.add(pod.name)
         elif pod.bound and (gone or pod.deleting):
@@ -69,6 +83,7 @@ class Fleet:
 
     def observe_node_claim(self, body: Object, *, gone: bool) -> None:
         purchase = self.purchases.setdefault(body["metadata"]["name"], Purchase(time.monotonic()))
+        purchase.node_name = body.get("status", {}).get("nodeName") or purchase.node_name
         if gone:
             purchase.ended_at = time.monotonic()
 
