@@ -57,6 +57,7 @@ class Figures(NamedTuple):
     booting: float
     draining: float
     nodes_bought: int
+    most_on_a_node: int
     wait_p50: float
     wait_p95: float
 
@@ -88,6 +89,7 @@ def figures_of(run: AgentRun) -> Figures:
         booting=booting,
         draining=draining,
         nodes_bought=len(run.fleet.purchases),
+        most_on_a_node=run.most_on_a_node,
         wait_p50=percentile(waits, 0.5),
         wait_p95=percentile(waits, 0.95),
     )
@@ -113,7 +115,8 @@ def print_summary(results: dict[Case, Figures]) -> None:
     by_row = defaultdict(list)
     for case in sorted(results, key=lambda case: case.shape):
         by_row[case.shape, case.arm].append(case)
-    print_header("shape", "fleet", "node-seconds", "relative to well-sized Pods", "lost", "wait p50, s", "wait p95, s")
+    costs = ("node-seconds", "relative to well-sized Pods", "lost", "never finished", "wait p50, s", "wait p95, s")
+    print_header("shape", "fleet", *costs)
     for (shape, arm), cases in by_row.items():
         runs = [results[case] for case in cases]
         ratios = [results[case].node_seconds / results[case._replace(arm=WELL_SIZED)].node_seconds for case in cases]
@@ -123,6 +126,7 @@ def print_summary(results: dict[Case, Figures]) -> None:
             range_of([run.node_seconds for run in runs]),
             range_of(ratios, places=2),
             f"{sum(run.lost for run in runs)} of {sum(run.agents for run in runs)}",
+            sum(run.agents - run.finished for run in runs),
             range_of([run.wait_p50 for run in runs]),
             range_of([run.wait_p95 for run in runs]),
         )

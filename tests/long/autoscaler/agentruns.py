@@ -62,6 +62,7 @@ class AgentRun:
     reserved_mib: int
     fleet: Fleet
     attempts: list[Attempt] = field(default_factory=list)
+    most_on_a_node: int = 0
 
     @property
     def is_over(self) -> bool:
@@ -86,6 +87,7 @@ class AgentRun:
                 self.lose(attempt, now)
             else:
                 running[attempt.node_name].append(attempt)
+        self.most_on_a_node = max(self.most_on_a_node, *map(len, running.values()), 0)
         return running
 
     def lose(self, attempt: Attempt, now: float) -> None:

@@ -15,10 +15,10 @@ from sandberth.core.nodes.report import DEFAULT_INTERVAL_SECONDS
 from sandberth.core.quantity import whole_bytes
 from sandberth.core.usage.advice import advised_memory_bytes
 from sandberth.core.usage.held import HeldMemory
-from tests.long.autoscaler.karpenter import NODE_SIZE
+from tests.long.autoscaler.karpenter import NODE_SIZE, RESERVED_MIB
 from tests.support.builders import MIB
 
-NODE_MIB = whole_bytes(NODE_SIZE.memory) // MIB
+NODE_MIB = whole_bytes(NODE_SIZE.memory) // MIB - RESERVED_MIB
 LIMIT_MIB = 8000
 PEAK_MIB = 7800
 TOO_LITTLE_MIB = 300

@@ -27,6 +27,7 @@ from tests.integration.support.harness import Object, wait_for
 NODE_SIZE = NodeSize("8", "32Gi", 110)
 NODE_POOL_LABEL = "karpenter.sh/nodepool"
 NODE_CLAIMS = path_of("karpenter.sh", "v1", "nodeclaims")
+RESERVED_MIB = 10  # The kwok provider subtracts this from a node's memory.
 
 _NAME = "karpenter"
 _MODULE = "sigs.k8s.io/karpenter"
