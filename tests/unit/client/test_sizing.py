@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, ExitStack, suppress
 import pytest
 
 from sandberth import AsyncClient, Client
-from sandberth.client import sizing
+from sandberth.client import sizing, tallies
 from sandberth.client.milestones import Snapshot
 from sandberth.client.tasks import cancel
 from tests.unit.client.sandbox_server import sandbox_server
@@ -19,7 +19,7 @@ ADVICE = "Most Sandboxes that reserve 512Mi have held about {}, so a large batch
 
 @pytest.fixture
 def server(caplog):
-    caplog.set_level("WARNING", sizing.LOG.name)
+    caplog.set_level("WARNING", tallies.LOG.name)
     with sandbox_server() as server:
         yield server
 
@@ -88,6 +88,40 @@ async def test_sandboxes_that_did_not_run_to_their_end_are_left_out(client, serv
     await run_batch(client, server, ["2Gi"] * 3)
 
     assert caplog.messages == [ADVICE.format("2Gi", 'set memory="2Gi"')]
+
+
+async def test_advice_comes_also_if_the_failed_sandboxes_are_deleted_last(client, server, caplog):
+    failed = [await client.create(**BUILD) for _ in range(4)]
+    await run_batch(client, server, ["2Gi"] * 4)
+    assert not caplog.messages
+
+    set_status(server, failed[0].name, None, phase="Failed")
+    await failed[0].delete()
+
+    assert len(caplog.messages) == 1
+
+
+async def test_advice_comes_also_after_a_cancellation_that_the_program_has_survived(server, caplog):
+    async def main():
+        async with AsyncClient(access=server.access) as client:
+            asyncio.current_task().cancel()  # A TaskGroup does this when one of its tasks fails.
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0)
+            await run_batch(client, server, ["2Gi"] * 3)
+
+    await asyncio.create_task(main())
+
+    assert len(caplog.messages) == 1
+
+
+@pytest.mark.usefixtures("endless_reads")
+async def test_closing_the_client_breaks_off_a_read_and_lets_its_delete_finish(server):
+    async with AsyncClient(access=server.access) as client:
+        deleting = asyncio.create_task((await client.create(**BUILD)).delete())
+        await asyncio.to_thread(server.is_hanging.wait, 10)
+
+    assert deleting.done()
+    assert not server.sandboxes
 
 
 @pytest.mark.parametrize(("limits", "advised"), [(["2Gi", "500Mi"], "2548Mi"), (["2Gi", None], "3Gi")])
@@ -288,6 +322,6 @@ def test_counts_stay_bounded_if_sandboxes_of_ever_new_sizes_are_left_to_a_ttl(mo
 def test_advice_goes_to_stderr_if_the_program_has_no_handler(monkeypatch, capsys):
     monkeypatch.setattr(logging.getLogger(), "handlers", [])
 
-    sizing.LOG.warning("reserve more")
+    tallies.LOG.warning("reserve more")
 
     assert capsys.readouterr().err == "reserve more\n"

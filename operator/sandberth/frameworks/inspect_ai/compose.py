@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any
 
 from sandberth.client import SandboxFields
-from sandberth.client.sizing import Remedy
+from sandberth.client.tallies import Remedy
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.frameworks.inspect_ai import remedies
 from sandberth.frameworks.inspect_ai.networks import hosts_of, is_internal, network_of

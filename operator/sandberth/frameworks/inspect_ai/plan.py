@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from sandberth.client import SandberthError, SandboxFields
-from sandberth.client.sizing import Remedy
+from sandberth.client.tallies import Remedy
 
 
 class ConfigError(SandberthError):
