@@ -11,10 +11,11 @@ from math import inf
 from sandberth.control.cache.cluster import State
 from sandberth.control.telemetry.redaction import redact_error
 from sandberth.core.nodes.constraints import Constraints
-from sandberth.core.placement.eligibility import FULL_BY_OWN_RULES, rejection
+from sandberth.core.placement.eligibility import rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.keys import NamespaceKeys, spec_key
+from sandberth.core.placement.rejections import MARK_NODE_AS_FULL
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.retries import at_least_retry_after
@@ -83,7 +84,7 @@ class FullNodes:
             parameters = state.flags.parameters
             for node in state.fleet.nodes.values():
                 reasons = (rejection(node, requirements, frozenset(), parameters, now_s) for requirements in checked)
-                if any(reason in FULL_BY_OWN_RULES for reason in reasons):
+                if any(reason in MARK_NODE_AS_FULL for reason in reasons):
                     self._full_at_s[node.facts.name] = now_s
         if not self._unchecked:  # Only a whole cycle shows that a node is open to all.
             self._full_at_s = {

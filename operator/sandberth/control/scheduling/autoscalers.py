@@ -9,31 +9,18 @@ from typing import Any
 
 from sandberth.control.cache.cluster import State
 from sandberth.core.errors import SandberthError
-from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.ceilings import active_ceilings
 from sandberth.core.placement.choice import NodeChoice
-from sandberth.core.placement.eligibility import FULL_BY_OWN_RULES, own_rules_may_apply, rejection
+from sandberth.core.placement.eligibility import own_rules_may_apply, rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.preemption import fits_by_requests
+from sandberth.core.placement.rejections import MARK_NODE_AS_FULL, WARN_OF_NO_SCALE_UP
 from sandberth.kube.podbuilding.unbound import avoiding_full_nodes, looks_into_all_namespaces, unschedulable_patch
 from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.poddecoding import convert_pod
 from sandberth.kube.resources.pods import PodFacts
-
-# A node can be rejected for these reasons although the Pod's requests fit. That includes MEMORY, because Sandberth adds
-# up sizes as well as requests. The full-node term covers only those that are also in `FULL_BY_OWN_RULES`.
-_OWN_RULES = frozenset(
-    {
-        *FULL_BY_OWN_RULES,
-        Rejection.DISABLED,
-        Rejection.EXCLUDED,
-        Rejection.MEMORY,
-        Rejection.OVERCOMMIT,
-        Rejection.STARTS_FAILING,
-    }
-)
 
 
 def needs_full_node_term(state: State, requirements: Requirements) -> bool:
@@ -96,7 +83,7 @@ def autoscaler_note(
     avoids_full_nodes: bool,
 ) -> str:
     """Return a note for a waiting Sandbox's message if an autoscaler, which judges by requests, sees room, or ""."""
-    if _OWN_RULES.isdisjoint(choice.rejected):
+    if WARN_OF_NO_SCALE_UP.isdisjoint(choice.rejected):
         return ""
     requests = requirements.requests_at(parameters.overcommit_percent)
     as_autoscaler_sees_it = Requirements(requests.size, requests, constraints=requirements.constraints)
@@ -105,10 +92,10 @@ def autoscaler_note(
         if not fits_by_requests(node, as_autoscaler_sees_it):
             continue
         why = rejection(node, requirements, excluded, parameters, now_s)
-        if why not in _OWN_RULES:
+        if why not in WARN_OF_NO_SCALE_UP:
             continue
         has_pod_to_label = node.account.sandboxes + node.account.warm > 0
-        if avoids_full_nodes and why in FULL_BY_OWN_RULES and has_pod_to_label:
+        if avoids_full_nodes and why in MARK_NODE_AS_FULL and has_pod_to_label:
             continue  # The full-node term shows the autoscaler that this node is closed.
         return (
             f"; an autoscaler may add no node, because the Pod's requests fit on {node.facts.name} "

@@ -3,16 +3,13 @@
 from collections.abc import Collection
 
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.ceilings import AT_A_CEILING, ceiling_for_claim, ceiling_for_new_pod
+from sandberth.core.placement.ceilings import ceiling_for_claim, ceiling_for_new_pod
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.largernodes import needs_larger_node
 from sandberth.core.placement.overcommitment import new_pod_overcommits_memory
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.usage.profiles import CPU, MEMORY
-
-# The rejections that come from limits of Sandberth's own, which kube-scheduler and autoscalers cannot see.
-FULL_BY_OWN_RULES = AT_A_CEILING | {Rejection.MAX_SANDBOXES}
 
 
 def rejection(
@@ -63,7 +60,7 @@ def _too_many_starting(node: Node, parameters: Parameters) -> Rejection | None:
 def own_rules_may_apply(
     nodes: Collection[Node], requirements: Requirements, parameters: Parameters, now_s: float
 ) -> bool:
-    """Return whether a node could reject a Sandbox for a reason in `FULL_BY_OWN_RULES`."""
+    """Return whether a node could reject a Sandbox for a reason that marks it as full (`rejections.py`)."""
     if any(node.settings.max_sandboxes is not None for node in nodes):
         return True
     if parameters.has_ceiling(CPU):
@@ -73,6 +70,20 @@ def own_rules_may_apply(
     if requirements.requests.memory_burst_bytes > 0:
         return True
     return any(new_pod_overcommits_memory(node, requirements, now_s) for node in nodes)
+
+
+def only_operator_may_place(
+    nodes: Collection[Node], requirements: Requirements, parameters: Parameters, now_s: float
+) -> bool:
+    """Return whether a rule could apply that the optional scheduler would ignore."""
+    if parameters.starting_cap is not None or own_rules_may_apply(nodes, requirements, parameters, now_s):
+        return True
+    return any(_is_restricted(node, parameters) for node in nodes)
+
+
+def _is_restricted(node: Node, parameters: Parameters) -> bool:
+    """Return whether the operator may use less of a node than kube-scheduler would."""
+    return node.settings.unschedulable or node.overcommit_percent(parameters.overcommit_percent) < 100
 
 
 def admits(node: Node, requirements: Requirements) -> bool:

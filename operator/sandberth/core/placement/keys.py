@@ -14,14 +14,10 @@ from dataclasses import replace
 from operator import le
 from typing import NamedTuple
 
-from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.ceilings import AT_A_CEILING, active_ceilings
+from sandberth.core.placement.ceilings import active_ceilings
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
-
-# A node that rejects a Sandbox for one of these reasons may still take an equal one of another namespace.
-DEPENDS_ON_NAMESPACE = AT_A_CEILING | {Rejection.STARTS_FAILING, Rejection.KEPT}
 
 
 def spec_key(requirements: Requirements) -> Requirements:

@@ -8,11 +8,11 @@ from dataclasses import dataclass, replace
 from math import inf
 
 from sandberth.core.accounting.allocation import Allocation
-from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.eligibility import rejection
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.rejections import OWN_RULES
 
 _UNLIMITED_PERCENT = 10**9
 
@@ -164,8 +164,9 @@ class PreemptionPlan:
 
 def fits_by_requests(node: Node, requirements: Requirements) -> bool:
     """Return whether kube-scheduler would find room for a Pod on a node. It knows none of Sandberth's own limits."""
+    is_open = node.unschedulable_reason is None or node.unschedulable_reason in OWN_RULES
     return (
-        node.unschedulable_reason in {None, Rejection.DISABLED}
+        is_open
         and requirements.constraints.rejection(node.facts) is None
         and shortage(node, requirements, _UNLIMITED_PERCENT) is None
     )

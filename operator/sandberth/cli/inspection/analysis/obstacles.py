@@ -41,11 +41,11 @@ def obstacles(
     rejected: Mapping[Rejection, Sequence[Node]], requirements: Requirements, parameters: Parameters, now_s: float
 ) -> list[Obstacle]:
     """Return the reasons why nodes cannot take a Sandbox, starting with the reason that excludes the most nodes."""
-    at_ceilings = {ceiling.rejection: partial(_ceiling, ceiling, now_s) for ceiling in CEILINGS}
+    asked = _Asked(requirements, parameters, now_s)
     found = []
     for reason, nodes in rejected.items():
-        lack = at_ceilings.get(reason) or _LACKS.get(reason, _no_lack)
-        lacks = [(lack(node, requirements, parameters), natural(node.facts.name), node.facts.name) for node in nodes]
+        lack_of = _LACKS[reason]
+        lacks = [(lack_of(node, asked), natural(node.facts.name), node.facts.name) for node in nodes]
         lacks.sort(key=lambda each: (each[0].distance, each[1]))
         nearest, _, name = lacks[0]
         remedy = nearest.remedy or REMEDIES[reason].format(node=name)
@@ -77,6 +77,14 @@ class Lack(NamedTuple):
         return self.never_fits, self.is_mismatch, bool(self.remedy), self.amount
 
 
+class _Asked(NamedTuple):
+    """What a node was asked to take, under which flags, and when."""
+
+    requirements: Requirements
+    parameters: Parameters
+    now_s: float
+
+
 class _Formats(NamedTuple):
     """The two ways to write an amount of a resource. `rounded` also gets the total whose unit it should use."""
 
@@ -89,34 +97,35 @@ _BYTES = _Formats(format_bytes, lambda amount, total: bytes_text(amount, in_unit
 _COUNT = _Formats(str, lambda amount, _total: str(amount))
 
 
-def _no_lack(_node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
+def _no_lack(_node: Node, _asked: _Asked) -> Lack:
     return Lack(0.0, "")
 
 
-def _overcommit(node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
-    percent = node.overcommit_percent(parameters.overcommit_percent)
-    limit = int(node.overcommitted_cpu(parameters.overcommit_percent))
+def _overcommit(node: Node, asked: _Asked) -> Lack:
+    percent = node.overcommit_percent(asked.parameters.overcommit_percent)
+    limit = int(node.overcommitted_cpu(asked.parameters.overcommit_percent))
     what = f"CPU at {percent} % overcommit"
-    return _amount(node.account.held_cpu, requirements.nominal.cpu_millicores, limit, _CORES, what)
+    return _amount(node.account.held_cpu, asked.requirements.nominal.cpu_millicores, limit, _CORES, what)
 
 
-def _cpu(node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
-    cpu = requirements.cpu_request_at(node.overcommit_percent(parameters.overcommit_percent))
+def _cpu(node: Node, asked: _Asked) -> Lack:
+    cpu = asked.requirements.cpu_request_at(node.overcommit_percent(asked.parameters.overcommit_percent))
     limit = node.facts.allocatable.cpu_millicores
     return _amount(node.account.requested.cpu, cpu, limit, _CORES, "CPU by requests")
 
 
-def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+def _memory(node: Node, asked: _Asked) -> Lack:
     limit = node.facts.allocatable.memory_bytes
-    size = requirements.nominal.memory_bytes
-    request = requirements.requests.memory_bytes
+    size = asked.requirements.nominal.memory_bytes
+    request = asked.requirements.requests.memory_bytes
     reserved = node.account.reserved_memory(size, request)
     if reserved == node.account.held_memory + size:
         return _amount(reserved - size, size, limit, _BYTES, "memory")
     return _amount(reserved - request, request, limit, _BYTES, "memory by requests")
 
 
-def _ceiling(ceiling: Ceiling, now_s: float, node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
+def _ceiling(ceiling: Ceiling, node: Node, asked: _Asked) -> Lack:
+    requirements, parameters, now_s = asked
     resource = ceiling.resource
     formats = _CORES if resource is CPU else _BYTES
     total = resource.amount(node.facts.allocatable)
@@ -154,18 +163,18 @@ def _smaller_than_expected(left: int, expected: int) -> Lack:
     return Lack(expected - left, text(_BYTES.exact), never_fits=True, rounded_text=rounded, remedy=LARGER_NODE_REMEDY)
 
 
-def _storage(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
-    asked = requirements.requests.ephemeral_storage_bytes
+def _storage(node: Node, asked: _Asked) -> Lack:
+    request = asked.requirements.requests.ephemeral_storage_bytes
     limit = node.facts.allocatable.ephemeral_storage_bytes
-    return _amount(node.account.requested.ephemeral_storage, asked, limit, _BYTES, "ephemeral storage")
+    return _amount(node.account.requested.ephemeral_storage, request, limit, _BYTES, "ephemeral storage")
 
 
-def _extended(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+def _extended(node: Node, asked: _Asked) -> Lack:
     listed = node.facts.allocatable.extended
-    if absent := [name for name, amount in requirements.requests.extended if amount and not listed.get(name)]:
+    if absent := [name for name, amount in asked.requirements.requests.extended if amount and not listed.get(name)]:
         return Lack(inf, f"has no {', '.join(absent)}", never_fits=True)
     lacks = []
-    for name, amount in requirements.requests.extended:
+    for name, amount in asked.requirements.requests.extended:
         formats = _BYTES if name.startswith("hugepages-") else _COUNT
         lacks.append(_amount(node.account.requested.extended[name], amount, listed.get(name, 0), formats, name))
     return max(lacks, key=lambda lack: lack.amount)
@@ -182,27 +191,27 @@ def _amount(taken: int, asked: int, limit: int, formats: _Formats, what: str) ->
     return Lack(lacking, text(formats.exact), never_fits, text(lambda amount: formats.rounded(amount, limit)))
 
 
-def _pods(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
+def _pods(node: Node, _asked: _Asked) -> Lack:
     limit = node.facts.allocatable.pods
     count = len(node.account.allocations)
     return Lack(count - limit, f"has {counted(count, 'Pod')} of {limit}")
 
 
-def _sandboxes(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
+def _sandboxes(node: Node, _asked: _Asked) -> Lack:
     limit = node.settings.max_sandboxes or 0
     count = node.account.sandboxes_and_warm_pods
     kinds = ("warm Pod", "Sandboxes and warm Pods") if node.account.warm else ("Sandbox", "Sandboxes")
     return Lack(count - limit, f"has {counted(count, *kinds)}, its maxSandboxes is {limit}")
 
 
-def _starting(node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
-    limit = node.starting_cap(parameters) or 0
+def _starting(node: Node, asked: _Asked) -> Lack:
+    limit = node.starting_cap(asked.parameters) or 0
     starting = counted(node.account.starting, "starting Sandbox", "starting Sandboxes")
     return Lack(node.account.starting - limit, f"has {starting}, its limit is {limit}")
 
 
-def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
-    taints = requirements.constraints.untolerated_taints(node.facts)
+def _tainted(node: Node, asked: _Asked) -> Lack:
+    taints = asked.requirements.constraints.untolerated_taints(node.facts)
     lasting = [taint for taint in taints if taint.is_lasting]
     if lasting:
         remedy = REMEDIES[Rejection.TAINTED]
@@ -210,39 +219,40 @@ def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) ->
         remedy = "the node is still starting, or one of its drivers is not ready: wait until the taint is removed"
     else:
         remedy = f"repair the condition that the taint stands for: kubectl describe node {node.facts.name}"
-    is_mismatch = requirements.constraints.rejection(replace(node.facts, taints=())) is not None
+    is_mismatch = asked.requirements.constraints.rejection(replace(node.facts, taints=())) is not None
     shown = ", ".join(map(str, lasting or taints))
     # Only lasting taints count, so that a tainted control plane does not hide a worker that needs repair.
     return Lack(len(lasting), f"has the taint {shown}", remedy=remedy, is_mismatch=is_mismatch)
 
 
-def _cordoned(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
+def _cordoned(node: Node, _asked: _Asked) -> Lack:
     if node.facts.is_leaving:
         return Lack(0.0, "is being removed", remedy="wait for another node, or add one")
     return Lack(0.0, "")
 
 
-def _selector(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
-    missing = [
-        f"{key}={value}" for key, value in requirements.constraints.node_selector if node.facts.labels.get(key) != value
-    ]
+def _selector(node: Node, asked: _Asked) -> Lack:
+    selector = asked.requirements.constraints.node_selector
+    missing = [f"{key}={value}" for key, value in selector if node.facts.labels.get(key) != value]
     return Lack(len(missing), f"lacks the label {', '.join(missing)}")
 
 
-def _operating_system(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
-    return Lack(0.0, f"runs {node.facts.labels.get(OS_LABEL, LINUX)}, not {requirements.constraints.operating_system}")
+def _operating_system(node: Node, asked: _Asked) -> Lack:
+    wanted = asked.requirements.constraints.operating_system
+    return Lack(0.0, f"runs {node.facts.labels.get(OS_LABEL, LINUX)}, not {wanted}")
 
 
-def _ports(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+def _ports(node: Node, asked: _Asked) -> Lack:
     taken = [
         f"{protocol} {port}"
-        for address, protocol, port in requirements.requests.host_ports
+        for address, protocol, port in asked.requirements.requests.host_ports
         if node.account.requested.host_port_taken(address, protocol, port)
     ]
     return Lack(len(taken), f"has a Pod on port {', '.join(taken)}")
 
 
-_LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
+_LACKS: Mapping[Rejection, Callable[[Node, _Asked], Lack]] = {
+    **{ceiling.rejection: partial(_ceiling, ceiling) for ceiling in CEILINGS},
     Rejection.OVERCOMMIT: _overcommit,
     Rejection.CPU: _cpu,
     Rejection.MEMORY: _memory,
@@ -256,6 +266,15 @@ _LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
     Rejection.NODE_SELECTOR: _selector,
     Rejection.OPERATING_SYSTEM: _operating_system,
     Rejection.HOST_PORT: _ports,
+    Rejection.NODE_NOT_READY: _no_lack,
+    Rejection.DISABLED: _no_lack,
+    Rejection.NO_ALLOCATABLE_CPU: _no_lack,
+    Rejection.NODE_AFFINITY: _no_lack,
+    Rejection.ARCHITECTURE: _no_lack,
+    Rejection.VOLUME: _no_lack,
+    Rejection.EXCLUDED: _no_lack,
+    Rejection.KEPT: _no_lack,
+    Rejection.STARTS_FAILING: _no_lack,
 }
 FREE_CAPACITY = "wait for a Sandbox or another Pod on such a node to end, add a node, or request less"
 _MORE_OVERCOMMIT = "; or raise best-of-k-max-overcommit (sandberth flags)"

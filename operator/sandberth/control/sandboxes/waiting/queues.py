@@ -18,7 +18,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.keeping import KeptRoom
-from sandberth.core.placement.keys import DEPENDS_ON_NAMESPACE
+from sandberth.core.placement.rejections import CLEARED_BY_NO_EVENT, DIFFER_BY_NAMESPACE
 from sandberth.kube.api.retries import Failure, failure_of
 from sandberth.kube.names import PlacedReason
 
@@ -46,13 +46,13 @@ class WaitQueues:
         self.for_quota.remove(work.uid)
         key = group_key(requirements, excluded)
         met_kept_room = Rejection.KEPT in rejections
-        others_may_fit = not DEPENDS_ON_NAMESPACE.isdisjoint(rejections)
+        others_may_fit = not DIFFER_BY_NAMESPACE.isdisjoint(rejections)
         self.for_node.add(work.ticket, key, met_kept_room=met_kept_room, others_may_fit=others_may_fit)
         # Kept room also protects warm Pods from later Sandboxes, so it must time out even if no decision asks for it.
         has_kept_room = self.kept.has_room(work.uid)
         if has_kept_room:
             self.keeper.review()
-        if has_kept_room or others_may_fit:
+        if has_kept_room or not CLEARED_BY_NO_EVENT.isdisjoint(rejections):
             self.for_node.recheck_later()
         # Nodes on which kube-scheduler failed to bind the Pod are excluded until no other fits, which is now the case.
         exclusions = work.notes.excluded
