@@ -1,5 +1,6 @@
 """Tests `ClusterSnapshot` without a cluster, and what `top` and `what-if` show of it."""
 
+import asyncio
 from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,9 +17,13 @@ from sandberth.cli.inspection.top import Bars, NodeTable, Sorting
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.report import Freshness
+from sandberth.core.usage.profiles import MEMORY
 from sandberth.flags import Flags, read
 from sandberth.kube.manifest import manifest_of, sandbox_of, sized
-from tests.support.builders import a_pod, a_size
+from tests.support.builders import GIB, a_pod, a_size
+from tests.support.virtualcluster import a_spec, virtual_cluster
+from tests.support.virtualsnapshot import empty_snapshot
+from tests.support.virtualtime import in_virtual_time
 
 NOW_S = 5_000.0
 WALL_S = datetime(2026, 11, 30, tzinfo=UTC).timestamp()
@@ -236,3 +241,22 @@ def test_top_shows_a_tainted_node_in_red_only_if_it_has_a_problem(snapshot, monk
     monkeypatch.setenv("TERM", "xterm-256color")
 
     assert ("\x1b[31m" in "".join(lines(snapshot))) == is_red
+
+
+@pytest.mark.parametrize("slow_resource", ["pods", "nodecapacities"])
+@in_virtual_time
+async def test_snapshot_expects_the_reported_usage_whichever_list_arrives_last(slow_resource):
+    spec = a_spec(memory="1Gi", limit="8Gi")
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.shares["team"] = (0.1, 0.5)
+        cluster.submit("team", "box", spec)
+        await asyncio.sleep(130)
+        snapshot = empty_snapshot(cluster, slow_resource=slow_resource)
+
+        await snapshot.take()
+
+    usage = snapshot.fleet.by_name("a").usage
+    (pod,) = usage.pods.values()
+    assert usage.forecast(MEMORY, snapshot.now_s).expected == 4 * GIB
+    assert snapshot.fleet.usage.estimate(MEMORY, pod.profile).expected == 4 * GIB
