@@ -136,3 +136,12 @@ def test_score_and_its_terms_are_those_of_the_page(node):
         "busy": f"{scored.terms.busy:.3f}",
         "score": f"{scored.score:.3f}",
     }
+
+
+def test_first_burst_is_limited_by_its_reservations():
+    fleet = a_fleet(a_node(allocatable=ALLOCATABLE), reported=False)
+    fleet.accept_report(a_report(used=Resources(800, GIB), sandbox_cpu={}, sandbox_memory={}), NOW_S)
+
+    placed = [number for number in range(20) if place_sandbox(fleet, f"box-{number}")]
+
+    assert f"the node takes {len(placed)} before" in PAGE.read_text()
