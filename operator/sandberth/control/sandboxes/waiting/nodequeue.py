@@ -171,7 +171,8 @@ class NodeQueue:
             self._drop(ticket.uid, group)
             self._pass_on(group)
         if was_overlooked:
-            # If the next one is placed as well, it too has been overlooked.
+            # An event was missed, and a node has had room for three. The safety net retries only the first of them,
+            # which has just had the next retried. Credit that retry to the safety net too, so that all three count.
             self._retrying_for_safety_net |= self._retrying
 
     def put_back(self, entry: Entry) -> None:
