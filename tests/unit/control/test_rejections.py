@@ -19,7 +19,7 @@ from sandberth.control.sandboxes.waiting import queues
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.ceilings import AT_A_CEILING
-from sandberth.core.placement.eligibility import only_operator_may_place, own_rules_may_apply, rejection
+from sandberth.core.placement.eligibility import may_mark_node_as_full, only_operator_may_place, rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.preemption import fits_by_requests
 from sandberth.core.placement.rejections import (
@@ -29,7 +29,7 @@ from sandberth.core.placement.rejections import (
     WARN_OF_NO_SCALE_UP,
 )
 from sandberth.kube.resources.sandbox import SandboxSpec
-from tests.property.histories import FLAG_CHANGES, History
+from tests.property.histories import History
 from tests.support.virtualcluster import slower_polls, virtual_cluster
 from tests.support.virtualsnapshot import empty_snapshot
 from tests.support.virtualtime import in_virtual_time
@@ -51,6 +51,13 @@ HANDLED_OTHERWISE = {
     Rejection.STARTS_FAILING: "the extender avoids failing nodes too",
     Rejection.MEMORY: "a Sandbox whose size differs from its requests stays with the operator",
     Rejection.KEPT: "kube-scheduler has a queue of its own",
+}
+
+# Why these own rules do not apply to claims.
+SPARE_CLAIMS = {
+    Rejection.MEMORY: "a warm Pod already has its room",
+    Rejection.STARTING: "a warm Pod has already started",
+    Rejection.STARTS_FAILING: "a warm Pod has already started",
 }
 
 PLAYABLE = [why for why in SITUATIONS if why in TRAITS]
@@ -119,10 +126,10 @@ def test_explain_has_figures_and_a_remedy_for_a_rejection(why):
 
 @EACH_SITUATION
 def test_liveness_check_turns_on_the_flags_of_a_situation(why):
-    varied = {*History(Random(0)).flags, *(flag for flag, _ in FLAG_CHANGES)}
-    missing = SITUATIONS[why].flags.keys() - varied
+    turned_on = {flag for seed in range(100) for flag, value in History(Random(seed)).flags.items() if value}
+    missing = SITUATIONS[why].flags.keys() - turned_on
 
-    assert not missing, f"let History in tests/property/histories.py draw values for {', '.join(missing)}"
+    assert not missing, f"let `History.flags` in tests/property/histories.py sometimes turn on {', '.join(missing)}"
 
 
 @pytest.mark.parametrize("why", TRAITS)
@@ -137,6 +144,13 @@ def test_own_rule_is_shown_to_autoscalers_or_to_the_user(why):
     )
 
 
+@pytest.mark.parametrize("why", sorted(OWN_RULES))
+def test_own_rule_applies_to_claims_unless_there_is_a_reason(why):
+    assert TRAITS[why].applies_to_claims != (why in SPARE_CLAIMS), (
+        f"claims would pass {why.name}: set applies_to_claims in {TABLE}, or say in SPARE_CLAIMS here why they may"
+    )
+
+
 # --- each row is true ---
 
 
@@ -147,7 +161,8 @@ async def test_sandbox_says_why_it_waits_and_starts_once_the_cause_is_gone(why):
         status = scene.status()
         rejected = status.get("placement", {}).get("rejected")
         assert (status["phase"], rejected) == ("Pending", {why.value: 1}), (
-            f"the situation must leave its Sandbox waiting for {why.name}, which `rejection` in eligibility.py returns"
+            f"the Sandbox must wait for {why.name}: return that from `rejection` in eligibility.py, "
+            "and give the situation the flags that turn the rule on"
         )
         assert f"1 {why.value}" in scene.cluster.message_of(TEAM, NAME)
 
@@ -209,8 +224,8 @@ async def test_row_says_what_other_namespaces_and_kube_scheduler_see(why):
         if fits_by_requests(node, as_plain_pod):
             assert why in OWN_RULES, f"kube-scheduler and autoscalers see room on the node: set is_own_rule in {TABLE}"
         if why in MARK_NODE_AS_FULL:
-            assert own_rules_may_apply(*inputs), (
-                f"autoscalers would not see the mark: let `own_rules_may_apply` in eligibility.py foresee {why.name}"
+            assert may_mark_node_as_full(*inputs), (
+                f"autoscalers would not see the mark: let `may_mark_node_as_full` in eligibility.py foresee {why.name}"
             )
         if why in OWN_RULES and why not in HANDLED_OTHERWISE:
             assert only_operator_may_place(*inputs), (

@@ -38,8 +38,8 @@ sb_read_clock() {
 }
 
 # The kernel credits every process with its container's whole reservation. So where many small ones exhaust a node, it
-# would rather kill an idle neighbour's process 1, and the command offers itself instead. It does not with
-# memory.oom.group, because the kernel would then end the command's whole Sandbox in place of the neighbour.
+# would rather kill an idle neighbour's process 1, so the command asks to be killed first. With
+# memory.oom.group it does not ask, because that kill would end its own whole Sandbox in place of the neighbour's.
 sb_go_first_if_memory_runs_short() {
   read -r sb_kills_all <$sb_cgroup/memory.oom.group || sb_kills_all=0
   [ $sb_kills_all = 1 ] || echo 1000 >/proc/self/oom_score_adj

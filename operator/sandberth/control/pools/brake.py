@@ -33,7 +33,7 @@ class Suspect(NamedTuple):
 
 @dataclass(slots=True)
 class Brake:
-    last_objection: str = ""  # Why the pool has last deleted one of its new Pods. Its condition shows that.
+    last_objection: str = ""  # For the pool's condition: why it deleted the last of its wasted Pods.
     _on_probation: dict[str, int | None] = field(default_factory=dict)  # The version of each Pod's node, by its UID.
     _wasted: float = 0.0
     _budget: int = _MIN_BUDGET

@@ -11,7 +11,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.core.errors import SandberthError
 from sandberth.core.placement.ceilings import active_ceilings
 from sandberth.core.placement.choice import NodeChoice
-from sandberth.core.placement.eligibility import own_rules_may_apply, rejection
+from sandberth.core.placement.eligibility import may_mark_node_as_full, rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
@@ -30,7 +30,7 @@ def needs_full_node_term(state: State, requirements: Requirements) -> bool:
     """
     if state.settings.scheduler_after_seconds is None:
         return False
-    return own_rules_may_apply(state.fleet.nodes.values(), requirements, state.flags.parameters, state.now_s())
+    return may_mark_node_as_full(state.fleet.nodes.values(), requirements, state.flags.parameters, state.now_s())
 
 
 def ceilings_annotation(parameters: Parameters) -> str:

@@ -140,7 +140,7 @@ def _best_nodes(nodes_by_rank: dict[_Rank, list[Node]], request: Request) -> lis
     """Return the nodes of the best rank, and the busy ones too if they are more and a burst may overload the former.
 
     Say nine of ten nodes with 16 CPUs are busy, and 100 Pods of 1 CPU arrive whose usage is not known yet. They do not
-    make the tenth node busy before it reports, so it would take all the 64 that fit. But 15 of them would keep it
+    make the tenth node busy before it reports, so it would take all the 64 that fit. But 15 of them would make it
     as busy as the others if each used its whole CPU. So from the 16th Pod on, all ten nodes are compared by score.
     """
     best_rank = min(nodes_by_rank)

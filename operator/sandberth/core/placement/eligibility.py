@@ -57,7 +57,7 @@ def _too_many_starting(node: Node, parameters: Parameters) -> Rejection | None:
     return Rejection.STARTING if cap is not None and node.account.starting >= cap else None
 
 
-def own_rules_may_apply(
+def may_mark_node_as_full(
     nodes: Collection[Node], requirements: Requirements, parameters: Parameters, now_s: float
 ) -> bool:
     """Return whether a node could reject a Sandbox for a reason that marks it as full (`rejections.py`)."""
@@ -76,7 +76,7 @@ def only_operator_may_place(
     nodes: Collection[Node], requirements: Requirements, parameters: Parameters, now_s: float
 ) -> bool:
     """Return whether a rule could apply that the optional scheduler would ignore."""
-    if parameters.starting_cap is not None or own_rules_may_apply(nodes, requirements, parameters, now_s):
+    if parameters.starting_cap is not None or may_mark_node_as_full(nodes, requirements, parameters, now_s):
         return True
     return any(_is_restricted(node, parameters) for node in nodes)
 

@@ -28,13 +28,13 @@ class Traits(NamedTuple):
     # kube-scheduler and autoscalers may see room on the node all the same. That includes MEMORY, because Sandberth
     # adds up sizes as well as requests.
     is_own_rule: bool
-    # The node is marked as full, so that autoscalers add another, and kube-scheduler does not get the Sandbox.
-    # `own_rules_may_apply` must foresee it.
+    # The node is marked as full, so that autoscalers add another, and an unbound Pod is preferred to kube-scheduler.
+    # Choose this for an own rule that lasts as long as the node's load does. `may_mark_node_as_full` must foresee it.
     marks_node_as_full: bool
     # Unless the node is marked, the Sandbox's message says that an autoscaler may add no node. That would be a false
     # alarm for a rule that clears within moments.
     warns_of_no_scale_up: bool
-    # Without `--scheduler-after`, the message says that autoscalers need that option.
+    # Requests are what is short, so without `--scheduler-after` the message says that autoscalers need that option.
     suggests_autoscaling: bool
 
 

@@ -171,8 +171,8 @@ class NodeQueue:
             self._drop(ticket.uid, group)
             self._pass_on(group)
         if was_overlooked:
-            # An event was missed, and a node has had room for three. The safety net retries only the first of them,
-            # which has just had the next retried. Credit that retry to the safety net too, so that all three count.
+            # After a missed event, a node has room for three waiting Sandboxes. The safety net retries only the first,
+            # and each placement then retries the next. The metric of overlooked Sandboxes must count all three.
             self._retrying_for_safety_net |= self._retrying
 
     def put_back(self, entry: Entry) -> None:
