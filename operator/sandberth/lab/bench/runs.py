@@ -206,8 +206,12 @@ async def run_load(context: RunContext, target: Target, repeat: int, number: int
                 ran = await meters.end(burst.sender.sent)
                 after = MeterReading({**ran.cpu_seconds, **meters.cpu().cpu_seconds})
                 probed = await probes
+            claimed = None
             if target.pool:
                 await asyncio.sleep(_LATE_WRITES_SECONDS)
+                # A status write may race with the deletes below, and is no part of a claim.
+                claimed = await meters.end(burst.sender.sent)
+                after = _plus_cpu(after, since=claimed, until=meters.cpu())
             async with progress(
                 context.display, f"{label}: deleting them", parameters.count, lambda: recorder.counts["gone"]
             ):
@@ -221,11 +225,19 @@ async def run_load(context: RunContext, target: Target, repeat: int, number: int
         left,
         at_once=parse_times(parameters.lifetime).is_zero,
         census=context.census,
-        readings=Readings(start, ran, after, end, meters.rss_bytes),
+        readings=Readings(start, ran, after, end, meters.rss_bytes, claimed),
         generator=_generator(context, records, meters),
         of_sandboxes=target.resource == SANDBOXES,
     )
     return [run, *probed]
+
+
+def _plus_cpu(reading: MeterReading, *, since: MeterReading, until: MeterReading) -> MeterReading:
+    """Add the CPU time of a second scrape to `Readings.after_ran`, so that it is excluded like that of the first."""
+    cpu_seconds = dict(reading.cpu_seconds)
+    for name in cpu_seconds.keys() & since.cpu_seconds.keys() & until.cpu_seconds.keys():
+        cpu_seconds[name] += until.cpu_seconds[name] - since.cpu_seconds[name]
+    return MeterReading(cpu_seconds)
 
 
 async def run_waves(context: RunContext, target: Target, number: int, reporter: UsageReporter) -> Run:

@@ -49,6 +49,7 @@ class Readings:
     after_ran: MeterReading
     end: MeterReading
     rss_bytes: Mapping[str, int] = field(default_factory=dict)  # The peak resident memory of each process.
+    claimed: MeterReading | None = None  # Only with a pool: after the claims' last writes, and before the deletes.
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +148,7 @@ def _writes_per_claim(run: Run) -> float | None:
     if run.readings is None or not run.of_sandboxes or not all(record.warm for record in run.records):
         return None
     before = run.readings.start.requests
-    after = run.readings.end.requests
+    after = None if run.readings.claimed is None else run.readings.claimed.requests
     return None if before is None or after is None else claim_writes(before, after) / len(run.records)
 
 

@@ -17,9 +17,10 @@ def test_bench_reports_the_api_writes_per_warm_start_only_if_every_sandbox_start
 ) -> None:
     refill = {("POST", "pods"): 2, ("PATCH", "pods/status"): 2, ("PATCH", "sandboxpools/status"): 1}
     start = MeterReading(requests=Counter({("PATCH", "pods"): 10}))
-    end = MeterReading(requests=Counter({("PUT", "sandboxes/status"): 2, ("PATCH", "pods"): 14, **refill}))
+    claimed = MeterReading(requests=Counter({("PUT", "sandboxes/status"): 2, ("PATCH", "pods"): 14, **refill}))
+    end = MeterReading(requests=claimed.requests + Counter({("PUT", "sandboxes/status"): 1}))  # It raced with a delete.
     records = [a_record(warm=True), a_record("b", warm=warm)]
-    readings = Readings(start, start, start, end)
+    readings = Readings(start, start, start, end, claimed=claimed)
 
     figures = summarize(a_run(records, readings=readings, has_pool=True, of_sandboxes=of_sandboxes))
 
