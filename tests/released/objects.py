@@ -206,26 +206,40 @@ def add_evictions(objects):
 def overcommit_busy_node(objects):
     """Add two Sandboxes whose sizes together exceed the CPUs of BUSY_NODE."""
     sandboxes = a_home(objects, "busy")
+    resources = SMALL["resources"] | {"cpu": 100, "memoryLimit": "1Gi"}
     for name in ("first", "second"):
-        sandboxes.apply(name, placement=on(BUSY_NODE), resources=SMALL["resources"] | {"cpu": 100})
+        sandboxes.apply(name, placement=on(BUSY_NODE), resources=resources)
         sandboxes.has_phase("Running", name)
 
 
-def saturate_busy_node(objects):
-    """Write the usage of each Sandbox, as a reporter does only on a real kubelet."""
-    report = _status(objects, BUSY_NODE)["report"]
+def report_usage(objects, node, *, millicores, memory_bytes, **fields):
+    """Write the node's next report with this usage for each Sandbox, as a reporter does only on a real kubelet."""
+    report = _status(objects, node)["report"]
     attempts = [line.split()[0] for line in report["sandboxes"]]
     changes = {
         "sequence": report["sequence"] + 1,
-        "used": {"cpu": "190"},
-        "sandboxCpu": dict.fromkeys(attempts, 95_000),
-        "sandboxMemory": dict.fromkeys(attempts, 2**25),
+        "used": {"cpu": f"{millicores * len(attempts)}m", "memory": str(memory_bytes * len(attempts))},
+        "sandboxCpu": dict.fromkeys(attempts, millicores),
+        "sandboxMemory": dict.fromkeys(attempts, memory_bytes),
+    }
+    objects.patch("NodeCapacity", node, {"status": {"report": changes | fields}}, status=True)
+
+
+def saturate_busy_node(objects):
+    """Let its Sandboxes use nearly all CPUs, and hold four times the memory that they reserve."""
+    fields = {
         "podCpu": {"uid-of-an-ended-pod": 1},
         "podMemory": {"uid-of-an-ended-pod": 2**20},
         "systemCpu": 50,
         "capacity": {"cpu": "200"},  # The operator corrects this in its view.
     }
-    objects.patch("NodeCapacity", BUSY_NODE, {"status": {"report": changes}}, status=True)
+    sandboxes = Sandboxes(objects, "busy")
+
+    def report_until_held():
+        report_usage(objects, BUSY_NODE, millicores=95_000, memory_bytes=2**28, **fields)
+        return all("heldMemory" in sandboxes.status(name) for name in ("first", "second"))
+
+    wait_for(report_until_held, what="the statuses have the held memory")
     wait_for(lambda: condition(_status(objects, BUSY_NODE), "CpuSaturated"), 40, f"{BUSY_NODE} is saturated")
 
 
