@@ -92,7 +92,7 @@ class Sizing:
             self.leave_out(name)
 
     def leave_out_failed(self, name: str) -> None:
-        """Leave out a Sandbox whose run or read has failed. Without it, the others may be a majority."""
+        """Leave out a Sandbox whose run has failed. Without it, the others may be a majority."""
         if (sandbox := self._uncounted.get(name)) is not None:
             self.leave_out(name)
             sandbox.tally.warn_if_too_small()
@@ -128,14 +128,14 @@ class Sizing:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._deletes_with_read.add(done)
         try:
-            try:
-                await self._read_and_count(name, sandbox)
-            except asyncio.CancelledError:
-                # Without the read, the delete would have been sent by now.
-                with suppress(SandberthError, TimeoutError):
-                    await finish(asyncio.wait_for(delete(needs_slot=False), LAST_READ_SECONDS))
-                raise
+            await self._read_and_count(name, sandbox)
             return await delete(needs_slot=False)
+        except asyncio.CancelledError:
+            # Without the read, the delete would have been sent by now. If it has been, the UID spares a successor.
+            last_try = self._requests.delete(self._namespace, name, sandbox.uid, needs_slot=False)
+            with suppress(SandberthError, TimeoutError):
+                await finish(asyncio.wait_for(last_try, LAST_READ_SECONDS))
+            raise
         finally:
             self._deletes_with_read.remove(done)
             done.set_result(None)
@@ -158,8 +158,9 @@ class Sizing:
             with suppress(Exception):
                 self.count(Snapshot(await self._read(name, sandbox)))
         finally:
+            # A TTL has removed the light Sandboxes of a batch. They stay in the tally, or the heavy ones speak for all.
             if self._uncounted.get(name) is sandbox:
-                self.leave_out_failed(name)
+                del self._uncounted[name]
 
     async def _read(self, name: str, sandbox: _Uncounted) -> dict[str, Any]:
         try:

@@ -37,7 +37,8 @@ class SandboxServer:
         self.requests[request.method] += 1
         if request.method in self.failures:
             return failure(*self.failures[request.method])
-        response = self._create(await request.json()) if request.method == "POST" else self._answer(request)
+        body = await request.json() if request.can_read_body else {}
+        response = self._create(body) if request.method == "POST" else self._answer(request, body)
         if request.method in self.hanging:
             self.is_hanging.set()
             await asyncio.Event().wait()
@@ -52,12 +53,15 @@ class SandboxServer:
         self.most_sandboxes = max(self.most_sandboxes, len(self.sandboxes))
         return web.json_response(self.sandboxes[name])
 
-    def _answer(self, request):
+    def _answer(self, request, options):
         name = request.path.rpartition("/")[2]
         if name in {"api", "sandboxes"}:
             return web.json_response({"metadata": {"resourceVersion": "1"}, "items": []})
         if name not in self.sandboxes:
             return failure(404, "NotFound", name=name)
+        uid = options.get("preconditions", {}).get("uid")
+        if uid not in {None, self.sandboxes[name]["metadata"].get("uid", uid)}:
+            return failure(409, "Conflict", name=name)
         return web.json_response(self.sandboxes.pop(name) if request.method == "DELETE" else self.sandboxes[name])
 
 

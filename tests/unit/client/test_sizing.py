@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, suppress
 
 import pytest
@@ -124,6 +125,28 @@ async def test_closing_the_client_breaks_off_a_read_and_lets_its_delete_finish(s
     assert not server.sandboxes
 
 
+@pytest.mark.usefixtures("endless_reads")
+def test_closing_the_blocking_client_does_not_cost_the_delete_of_another_thread(server):
+    with ThreadPoolExecutor() as threads, Client(access=server.access) as client:
+        threads.submit(client.create(**BUILD).delete)
+        server.is_hanging.wait(10)
+
+    assert not server.sandboxes
+
+
+async def test_delete_that_is_cancelled_after_its_read_spares_a_successor(client, server):
+    await client.create(name="box", **BUILD)
+    server.hanging.add("DELETE")
+    deleting = asyncio.create_task(client.delete("box"))
+    await asyncio.to_thread(server.is_hanging.wait, 10)
+    server.hanging.clear()
+    await client.create(name="box", **BUILD)
+
+    await cancel(deleting)
+
+    assert (server.requests["DELETE"], list(server.sandboxes)) == (2, ["box"])
+
+
 @pytest.mark.parametrize(("limits", "advised"), [(["2Gi", "500Mi"], "2548Mi"), (["2Gi", None], "3Gi")])
 async def test_advice_for_a_template_names_its_requests_within_their_limits(client, server, caplog, limits, advised):
     resources = [{"requests": {"memory": "256Mi"}, "limits": {"memory": each} if each else {}} for each in limits]
@@ -199,6 +222,18 @@ async def test_failed_read_is_not_repeated_and_the_delete_follows(client, server
     await run_batch(client, server, ["2Gi"])
 
     assert (server.requests["GET"], server.sandboxes) == (1, {})
+
+
+async def test_heavy_sandboxes_do_not_speak_for_light_ones_that_a_ttl_has_removed(client, server, caplog):
+    light = [await client.create(**BUILD) for _ in range(4)]
+    server.sandboxes.clear()
+
+    await light[0].delete()
+    await run_batch(client, server, ["2Gi"] * 3)
+    for sandbox in light[1:]:
+        await sandbox.delete()
+
+    assert not caplog.messages
 
 
 async def test_slow_read_is_given_up_and_does_not_use_up_the_timeout_of_the_delete(server):
