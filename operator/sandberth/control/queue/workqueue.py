@@ -90,10 +90,15 @@ class WorkQueue(Generic[K]):
         if self._lane_of(key) == lane_name:
             return  # The key already waits there.
         # If the key waits in another lane, that entry stays behind, and `_serve` skips it.
-        self._queued[key] = _Queued(lane_name, asyncio.get_running_loop().time())
-        lane = self._lanes[lane_name]
-        lane.keys.push(key, tenant)
-        lane.changed.set()
+        self._push(key, lane_name, tenant)
+
+    def add_to_lane(self, key: K, lane_name: str) -> None:
+        """Queue the key in a lane for minor work, unless it is queued already. An `add` moves it to its usual lane."""
+        if key in self._running:
+            self._changed_while_running.add(key)
+        elif key not in self._queued:
+            _, tenant = self._classify(key)
+            self._push(key, lane_name, tenant)
 
     def add_after(self, key: K, seconds: float) -> None:
         """Queue the key after `seconds`, unless it is already scheduled earlier. Infinity means never."""
@@ -119,6 +124,12 @@ class WorkQueue(Generic[K]):
         self._is_closed = True
         for lane in self._lanes.values():
             lane.changed.set()
+
+    def _push(self, key: K, lane_name: str, tenant: str) -> None:
+        self._queued[key] = _Queued(lane_name, asyncio.get_running_loop().time())
+        lane = self._lanes[lane_name]
+        lane.keys.push(key, tenant)
+        lane.changed.set()
 
     def _lane_of(self, key: K) -> str | None:
         queued = self._queued.get(key)

@@ -103,10 +103,6 @@ class SandboxNotes:
     generation: int | None = None
     fingerprint: int | None = None
 
-    @property
-    def has_held_more(self) -> bool:
-        return self.held.highest_bytes > self.written_held_bytes
-
     def reset_if_edited(self, sandbox: Sandbox) -> None:
         """Forget what the Pods of an earlier spec have shown. A change of `lifetime` or `suspended` is no edit."""
         if sandbox.generation == self.generation:

@@ -42,9 +42,8 @@ class StatusWriter:
             placement = status.placement.model_copy(update={"evictions": work.evictions})
             status = status.model_copy(update={"placement": placement})
         held_bytes = work.notes.held.highest_bytes
-        if (
-            work.notes.has_held_more and held_bytes > work.status.held_memory_bytes
-        ):  # A former leader may have seen more.
+        has_held_more = held_bytes > work.notes.written_held_bytes
+        if has_held_more and held_bytes > work.status.held_memory_bytes:  # A former leader may have seen more.
             status = status.model_copy(update={"held_memory": format_bytes(held_bytes)})
         changes = merge_patch(work.status.to_api(), status.to_api())
         if changes:

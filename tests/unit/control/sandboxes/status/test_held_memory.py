@@ -28,6 +28,7 @@ class Scene:
         self.gib = IDLE_GIB
         self.warm_gib = IDLE_GIB
         self.writes = Counter()  # Also those that fail or change nothing.
+        self.write_seconds = 0
         self.crd_has_field = True
         self.edit_samples = lambda samples: samples
         self._put = self.api.put_sandbox_status
@@ -41,6 +42,8 @@ class Scene:
 
     async def _counted_put(self, metadata, status):
         self.writes[metadata["name"]] += 1
+        if self.write_seconds:
+            await asyncio.sleep(self.write_seconds)
         known = {key: value for key, value in status.items() if key != "heldMemory" or self.crd_has_field}
         return await self._put(metadata, known)
 
@@ -360,3 +363,22 @@ async def test_many_sandboxes_that_grow_at_once_do_not_delay_a_start():
 
         assert delay_seconds < 0.2
         assert {(scene.held(name), scene.writes[name]) for name in names} == {("6Gi", 1)}
+
+
+@in_virtual_time
+async def test_slow_writes_of_held_memory_do_not_delay_the_end_of_a_sandbox_that_has_grown():
+    names = [f"build-{number}" for number in range(200)]
+    async with a_scene(nodes=2) as scene:
+        await scene.start(*names)
+        scene.write_seconds = 0.2
+        await scene.use(6, reports=1)
+        await asyncio.sleep(10.1)  # Until just after the report that confirms the growth.
+        assert scene.writes.total() > 0
+        last = [name for name in names if name not in scene.writes][-1]
+
+        pod = scene.api.objects[pod_path(TEAM, last)]
+        pod["status"]["phase"] = "Succeeded"
+        scene.api.store(pod_path(TEAM, last), pod)
+        await asyncio.sleep(2 * scene.write_seconds)
+
+        assert (scene.status(last)["phase"], scene.held(last)) == ("Succeeded", "6Gi")
