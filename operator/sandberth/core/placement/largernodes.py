@@ -79,4 +79,6 @@ def _could_take(node: Node, requirements: Requirements, parameters: Parameters, 
         return False
     if requirements.constraints.rejection(node.facts) is not None:
         return False
-    return shortage(node.emptied(), requirements, node.overcommit_percent(parameters.overcommit_percent)) is None
+    # Forty small nodes ask about forty large ones that hold only plain Pods, so a needless copy costs much.
+    emptied = node.emptied() if node.account.sandboxes_and_warm_pods else node
+    return shortage(emptied, requirements, node.overcommit_percent(parameters.overcommit_percent)) is None

@@ -147,13 +147,18 @@ def test_pod_does_not_wait_for_other_kinds_of_pod_which_may_never_end(service, n
     assert cluster.add(pod_of("2Gi", "32Gi", size="24Gi"), 8) == ["b"]
 
 
-def test_decision_copies_each_large_node_only_once_for_all_small_ones():
+@pytest.mark.parametrize(
+    ("neighbour", "gib"),
+    [(pod_of("1Gi", "60Gi"), 50), (pod_of("1Gi", "63Gi", size="63Gi"), 1)],
+    ids=["full by usage", "full by annotation"],
+)
+def test_decision_copies_each_large_node_only_once_for_all_small_ones(neighbour, gib):
     large = [f"large-{number}" for number in range(5)]
     small = [f"small-{number}" for number in range(5)]
     cluster = MixedCluster(**dict.fromkeys(large, 64), **dict.fromkeys(small, 16))
     for node in large:
         cluster.add(JOB, 24, nodes=[node])
-        cluster.add(pod_of("1Gi", "60Gi"), 50, nodes=[node], namespace="other")
+        cluster.add(neighbour, gib, nodes=[node], namespace="other")
     cluster.run()
 
     with mock.patch.object(Node, "with_only", autospec=True, side_effect=Node.with_only) as copying:
