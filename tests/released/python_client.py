@@ -25,6 +25,8 @@ STATUS_CLASSES = (
     sandbox.Candidate,
 )
 PROTOCOLS = ("__enter__", "__aenter__", "__iter__", "__aiter__")
+# The command line and the adapters use these attributes, so they have no underscore. The manual does not offer them.
+INTERNAL = {(client.AsyncClient, "sizing")}
 ADAPTERS = {"frameworks/deepagents.py": "SandberthBackend", "frameworks/inspect_ai/provider.py": "SandberthEnvironment"}
 
 
@@ -89,7 +91,8 @@ def _class_lines(offered):
         elif isinstance(member, FunctionType):
             yield from _callable_lines(f"{line}.{name}", member)
     for name, annotation in attributes.items():
-        yield f"{line}.{name}", {} if annotation is None else {"gives": _given(annotation)}
+        if (offered, name) not in INTERNAL:
+            yield f"{line}.{name}", {} if annotation is None else {"gives": _given(annotation)}
 
 
 def _attributes(classes):
