@@ -131,13 +131,15 @@ class Sizing:
             await self._read_and_count(name, sandbox)
             return await delete(needs_slot=False)
         except asyncio.CancelledError:
+            if done not in self._deletes_with_read:  # `close` has given up on it.
+                raise
             # Without the read, the delete would have been sent by now. If it has been, the UID spares a successor.
             last_try = self._requests.delete(self._namespace, name, sandbox.uid, needs_slot=False)
             with suppress(SandberthError, TimeoutError):
                 await finish(asyncio.wait_for(last_try, LAST_READ_SECONDS))
             raise
         finally:
-            self._deletes_with_read.remove(done)
+            self._deletes_with_read.discard(done)
             done.set_result(None)
 
     async def close(self) -> None:
@@ -145,7 +147,8 @@ class Sizing:
         self.owner = None
         self.leave_out_all()
         if self._deletes_with_read:
-            await asyncio.wait(self._deletes_with_read, timeout=LAST_READ_SECONDS)
+            _, overdue = await asyncio.wait(self._deletes_with_read, timeout=LAST_READ_SECONDS)
+            self._deletes_with_read -= overdue
 
     def _may_read(self, sandbox: _Uncounted) -> bool:
         is_being_read = sandbox.read_timeout is not None

@@ -147,6 +147,18 @@ async def test_delete_that_is_cancelled_after_its_read_spares_a_successor(client
     assert (server.requests["DELETE"], list(server.sandboxes)) == (2, ["box"])
 
 
+async def test_slow_delete_that_is_cancelled_after_the_client_has_closed_is_not_sent_again(server, monkeypatch):
+    monkeypatch.setattr(sizing, "LAST_READ_SECONDS", 0.2)
+    server.hanging.add("DELETE")
+    async with AsyncClient(access=server.access) as client:
+        deleting = asyncio.create_task((await client.create(**BUILD)).delete())
+        await asyncio.to_thread(server.is_hanging.wait, 10)
+
+    await cancel(deleting)
+
+    assert server.requests["DELETE"] == 1
+
+
 @pytest.mark.parametrize(("limits", "advised"), [(["2Gi", "500Mi"], "2548Mi"), (["2Gi", None], "3Gi")])
 async def test_advice_for_a_template_names_its_requests_within_their_limits(client, server, caplog, limits, advised):
     resources = [{"requests": {"memory": "256Mi"}, "limits": {"memory": each} if each else {}} for each in limits]
