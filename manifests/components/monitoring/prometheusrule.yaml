@@ -49,7 +49,8 @@ spec:
         description: The work was retried; the log has a traceback for each. Please report it.
         runbook_url: docs/runbook.md#sandberthinternalerrors
     - alert: SandberthQueueSlow
-      expr: max by (lane) (sandberth_queue_oldest_seconds) > 30
+      # Only status.heldMemory waits in the lane "held", which delays nothing else.
+      expr: max by (lane) (sandberth_queue_oldest_seconds{lane!="held"}) > 30
       for: 5m
       labels: {severity: warning}
       annotations:

@@ -178,7 +178,10 @@ FIRING: dict[str, tuple[dict[str, str], int, int, dict[str, str]]] = {
         {"severity": "warning"},
     ),
     "SandberthQueueSlow": (
-        {'sandberth_queue_oldest_seconds{lane="creates"}': "0x4 40x20"},
+        {
+            'sandberth_queue_oldest_seconds{lane="creates"}': "0x4 40x20",
+            'sandberth_queue_oldest_seconds{lane="held"}': "100x24",
+        },
         9,
         11,
         {"severity": "warning", "lane": "creates"},
