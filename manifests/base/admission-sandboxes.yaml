@@ -119,7 +119,7 @@ spec:
       'spec: spec is immutable once the Sandbox is placed on a node, but this changes ' + variables.changedPaths.join(', ') +
       '. Another spelling of a value, such as "1" for 1, counts as a change, so keep the stored one. ' +
       'Only spec.lifetime and spec.suspended may change. ' +
-      'To change more, recreate the Sandbox with kubectl replace --force, or suspend it first'
+      'To change more, recreate the Sandbox with kubectl replace --force, or suspend it first unless it has finished'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
