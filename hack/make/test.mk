@@ -52,7 +52,8 @@ test-integration: test-programs ## all tests against a real API server (FILES_AT
 	$(PARALLEL_PYTEST) -m "not soak" tests/integration
 
 test-releases: programs ## the live upgrades and rollbacks that CI leaves out: those of all but the oldest and newest format
-	$(PARALLEL_PYTEST) --dist load -n 2 -m soak tests/integration/installation/test_released_objects.py
+	$(PARALLEL_PYTEST) --dist load -n 2 -m soak tests/integration/installation/test_released_objects.py \
+		tests/integration/installation/test_mixed_releases.py
 
 NEWEST = SANDBERTH_BUILD=kube-apiserver,kube-scheduler
 test-newest: test-programs ## tests that depend on the API server or kube-scheduler, on the newest supported version (Go builds them once: 10 minutes)
