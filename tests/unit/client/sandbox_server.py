@@ -59,8 +59,9 @@ class SandboxServer:
             return web.json_response({"metadata": {"resourceVersion": "1"}, "items": []})
         if name not in self.sandboxes:
             return failure(404, "NotFound", name=name)
-        uid = options.get("preconditions", {}).get("uid")
-        if uid not in {None, self.sandboxes[name]["metadata"].get("uid", uid)}:
+        required_uid = options.get("preconditions", {}).get("uid")
+        stored_uid = self.sandboxes[name]["metadata"].get("uid")
+        if required_uid and stored_uid and required_uid != stored_uid:
             return failure(409, "Conflict", name=name)
         return web.json_response(self.sandboxes.pop(name) if request.method == "DELETE" else self.sandboxes[name])
 
