@@ -31,6 +31,8 @@ def static_pod(cluster: ClusterDriver, namespace: str, reserved_node: str) -> It
         lambda: (cluster.get("Pod", name, namespace) or {}).get("status", {}).get("phase") == "Running", name, 120
     )
     yield name
+    # A Sandbox that waits for the static Pod's CPU would start while the next test reads the node's totals.
+    cluster.kubectl("delete", "sandbox", "--all", "--namespace", namespace)
     cluster.on_node(node, "rm", "-f", file)
     cluster.wait(lambda: cluster.get("Pod", name, namespace) is None, f"{name} is gone", 120)
 
