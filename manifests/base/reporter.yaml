@@ -59,6 +59,11 @@ spec:
         - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         ports:
         - {name: metrics, containerPort: 8080}
+        # On a node whose CPU is fully used, its request gives it 1 % of a core, and starting takes a minute or two.
+        startupProbe:
+          httpGet: {path: /livez, port: metrics}
+          periodSeconds: 2
+          failureThreshold: 300
         livenessProbe:
           httpGet: {path: /livez, port: metrics}
           periodSeconds: 30

@@ -247,6 +247,17 @@ def test_operator_and_reporter_pods_meet_the_restricted_pod_security_standard(ki
     )
 
 
+def test_reporter_has_minutes_to_start_on_a_busy_node_but_is_restarted_sooner_if_it_hangs_later():
+    [daemon_set] = yaml.safe_load_all((ROOT / "manifests/base/reporter.yaml").read_text())
+    [container] = daemon_set["spec"]["template"]["spec"]["containers"]
+    startup = container["startupProbe"]
+    liveness = container["livenessProbe"]
+
+    assert startup["httpGet"] == liveness["httpGet"]
+    assert startup["periodSeconds"] * startup["failureThreshold"] >= 300
+    assert liveness["periodSeconds"] * liveness["failureThreshold"] <= 90
+
+
 @DEPLOYED
 def test_operator_and_reporter_pods_do_not_set_a_fixed_user_or_group_id(kind: str, name: str) -> None:
     """OpenShift assigns a range of user IDs to each namespace, and rejects a Pod with a user ID outside that range."""
