@@ -73,12 +73,8 @@ class Sizing:
 
     def leave_out(self, name: str) -> None:
         """Do not count a Sandbox, and break off its read. One that was cut short may not have grown yet."""
-        sandbox = self._uncounted.pop(name, None)
-        if sandbox is None:
-            return
-        sandbox.tally.remove()
-        if sandbox.read_timeout is not None and not sandbox.read_timeout.expired():
-            sandbox.read_timeout.reschedule(0)
+        if name in self._uncounted:
+            self._stop_following(name).leave_out()
 
     def leave_out_if_interrupted(self, name: str) -> None:
         """Leave a Sandbox out if this task, or the one that owns the client, is cleaning up after a cancellation."""
@@ -92,10 +88,9 @@ class Sizing:
             self.leave_out(name)
 
     def leave_out_failed(self, name: str) -> None:
-        """Leave out a Sandbox whose run has failed. Without it, the others may be a majority."""
-        if (sandbox := self._uncounted.get(name)) is not None:
-            self.leave_out(name)
-            sandbox.tally.warn_if_too_small()
+        """Do not count a Sandbox whose run has failed."""
+        if name in self._uncounted:
+            self._stop_following(name).leave_out_failed()
 
     def leave_out_all(self) -> None:
         for name in list(self._uncounted):
@@ -109,9 +104,7 @@ class Sizing:
         if snapshot.status.phase is Phase.FAILED or snapshot.status.started_at is None:
             self.leave_out_failed(snapshot.name)  # A build that was killed as it grew has held little.
             return
-        self.leave_out(snapshot.name)
-        sandbox.tally.add_finished(snapshot, sandbox.remedy)
-        sandbox.tally.warn_if_too_small()
+        self._stop_following(snapshot.name).count(snapshot, sandbox.remedy)
 
     async def count_and_delete(self, name: str, uid: str | None = None) -> bool:
         """Delete a Sandbox as `SandboxApi.delete` does, and count it first if that costs little."""
@@ -150,6 +143,13 @@ class Sizing:
             _, overdue = await asyncio.wait(self._deletes_with_read, timeout=LAST_READ_SECONDS)
             self._deletes_with_read -= overdue
 
+    def _stop_following(self, name: str) -> Tally:
+        """Forget a Sandbox and break off its read. Return its tally, which must be told how it has ended."""
+        sandbox = self._uncounted.pop(name)
+        if sandbox.read_timeout is not None and not sandbox.read_timeout.expired():
+            sandbox.read_timeout.reschedule(0)
+        return sandbox.tally
+
     def _may_read(self, sandbox: _Uncounted) -> bool:
         is_being_read = sandbox.read_timeout is not None
         is_busy = self._requests.is_busy or len(self._deletes_with_read) >= _MAX_DELETES_WITH_READ
@@ -163,7 +163,7 @@ class Sizing:
         finally:
             # A TTL has removed the light Sandboxes of a batch. They stay in the tally, or the heavy ones speak for all.
             if self._uncounted.get(name) is sandbox:
-                del self._uncounted[name]
+                self._stop_following(name).count_unread()
 
     async def _read(self, name: str, sandbox: _Uncounted) -> dict[str, Any]:
         try:

@@ -19,6 +19,7 @@ Remedy = Callable[[int], str]  # Tells the user how to reserve this many bytes.
 LOG = logging.getLogger("sandberth.client.sizing")
 LOG.addHandler(LastResort())
 _NO_LIMIT_BYTES = 2**50
+_ENOUGH_RECORDS = 100  # A stream of Sandboxes never ends, so its warning cannot wait for the last one.
 
 
 class _Wording(NamedTuple):
@@ -28,49 +29,81 @@ class _Wording(NamedTuple):
 
 
 class Tally:
+    """Counts the Sandboxes of one size. Each is added, and later ends in one of the four other methods."""
+
     def __init__(self) -> None:
         self.has_warned = False
         self._records: Counter[int] = Counter()
-        # This includes those that still exist. Otherwise three heavy ones that end first would speak for a hundred.
         self._without_record = 0
+        self._running = 0
+        self._advised_bytes: int | None = None
         self._wording: _Wording | None = None
         self._pool: str | None = None
 
     def add(self) -> None:
-        """Count a new Sandbox, for now as one without a record."""
-        self._without_record += 1
+        self._running += 1
 
-    def remove(self) -> None:
-        """Undo `add`."""
-        self._without_record -= 1
-
-    def add_finished(self, snapshot: Snapshot, remedy: Remedy | None) -> None:
+    def count(self, snapshot: Snapshot, remedy: Remedy | None) -> None:
         """Count a Sandbox that has done its work. Without `remedy`, the warning names the client's own arguments."""
+        self._running -= 1
         status = snapshot.status
         if status.placement is not None and status.placement.pool:
             self._pool = status.placement.pool
-        if not status.held_memory_bytes or status.resources is None:
+        if status.held_memory_bytes and status.resources is not None:
+            self._records[status.held_memory_bytes] += 1
+            spec = snapshot.manifest["spec"]
+            usual_remedy = _raise_requests if "podTemplate" in spec else _set_memory
+            self._wording = _Wording(status.resources.memory, _limit_bytes(spec), remedy or usual_remedy)
+        else:
             self._without_record += 1
-            return
-        self._records[status.held_memory_bytes] += 1
-        spec = snapshot.manifest["spec"]
-        usual_remedy = _raise_requests if "podTemplate" in spec else _set_memory
-        self._wording = _Wording(status.resources.memory, _limit_bytes(spec), remedy or usual_remedy)
+        self._update_advice()
+        self._warn_if_due()
 
-    def warn_if_too_small(self) -> None:
+    def count_unread(self) -> None:
+        """Count a Sandbox that could not be read as one that has held no more than it reserves."""
+        self._running -= 1
+        self._without_record += 1
+        self._warn_if_due()
+
+    def leave_out_failed(self) -> None:
+        """Forget a Sandbox whose run has failed. Without it, the others may be a majority."""
+        self._running -= 1
+        self._update_advice()
+        self._warn_if_due()
+
+    def leave_out(self) -> None:
+        """Forget a Sandbox, but keep the advice. If Ctrl-C ends 17 of 20, three heavy ones are still not most."""
+        self._running -= 1
+        self._warn_if_due()
+
+    def _update_advice(self) -> None:
+        # Those that still run count as light. Otherwise three heavy ones that end first would speak for a hundred.
+        others = self._without_record + self._running
+        self._advised_bytes = advised_memory_bytes(self._records, without_record=others)
+
+    def _warn_if_due(self) -> None:
         wording = self._wording
-        if self.has_warned or wording is None:
+        if self.has_warned or wording is None or self._advised_bytes is None:
             return
-        advised_bytes = advised_memory_bytes(self._records, without_record=self._without_record)
-        if advised_bytes is None:
+        # Heavy builds take longer, so the median of those that end first is too low.
+        with_record = self._records.total()
+        if self._running and with_record < _ENOUGH_RECORDS:
             return
+
         self.has_warned = True
-        advised_bytes = min(advised_bytes, wording.limit_bytes)  # Rounding up may have passed the limit.
+        advised_bytes = min(self._advised_bytes, wording.limit_bytes)  # Rounding up may have passed the limit.
         fix = wording.remedy(advised_bytes)
         if self._pool:
             fix += f", and reserve the same in SandboxPool {self._pool}"
-        text = "Most Sandboxes that reserve %s have held about %s, so a large batch may lose some: %s"
-        LOG.warning(text, wording.reserved, format_bytes(advised_bytes), fix)
+        LOG.warning(
+            "Most Sandboxes that reserve %s (%d of %d) have held about %s, so a large batch may lose some: %s; "
+            "builds need their CPU reserved too (docs/sizing.md)",
+            wording.reserved,
+            with_record,
+            with_record + self._without_record,
+            format_bytes(advised_bytes),
+            fix,
+        )
 
 
 def size_of(spec: Mapping[str, Any]) -> str:

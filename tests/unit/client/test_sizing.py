@@ -15,7 +15,14 @@ from tests.unit.client.sandbox_server import sandbox_server
 
 SIZE = {"image": "busybox", "cpu": 1, "memory": "512Mi"}
 BUILD = SIZE | {"memory_limit": "4Gi"}
-ADVICE = "Most Sandboxes that reserve 512Mi have held about {}, so a large batch may lose some: {}"
+
+
+def advice(held, fix=None, *, counts="3 of 3"):
+    fix = fix or f'set memory="{held}"'
+    return (
+        f"Most Sandboxes that reserve 512Mi ({counts}) have held about {held}, so a large batch may lose some: {fix}; "
+        "builds need their CPU reserved too (docs/sizing.md)"
+    )
 
 
 @pytest.fixture
@@ -54,23 +61,92 @@ async def run_batch(client, server, records, fields=BUILD, **status):
 
 
 @pytest.mark.parametrize(
-    ("records", "advised"),
+    ("records", "messages"),
     [
-        (["2Gi"] * 8, "2Gi"),
-        (["3Gi", "1Gi", "1536Mi"], "1536Mi"),
-        (["5Gi"] * 3, "4Gi"),
-        ([None, None, "2Gi", "2Gi", "2Gi"], "2Gi"),
-        (["2Gi"] * 2, None),
-        (["2Gi"] * 3 + [None] * 3, None),
-        (["a lot"] * 3, None),
+        (["2Gi"] * 8, [advice("2Gi", counts="8 of 8")]),
+        (["3Gi", "1Gi", "1536Mi"], [advice("1536Mi")]),
+        (["1Gi"] * 3 + ["2Gi"] * 4, [advice("2Gi", counts="7 of 7")]),
+        (["5Gi"] * 3, [advice("4Gi")]),
+        ([None, None, "2Gi", "2Gi", "2Gi"], [advice("2Gi", counts="3 of 5")]),
+        (["2Gi", "2Gi", "2Gi", None], [advice("2Gi", counts="3 of 4")]),
+        (["2Gi"] * 2, []),
+        (["2Gi"] * 3 + [None] * 3, []),
+        (["a lot"] * 3, []),
     ],
-    ids=["once", "median", "at most the limit", "majority", "too few", "half, which end first", "no quantity"],
+    ids=[
+        "once",
+        "median",
+        "heavy ones end last",
+        "at most the limit",
+        "majority",
+        "a light one ends last",
+        "too few",
+        "half, which end first",
+        "no quantity",
+    ],
 )
-async def test_client_advises_the_median_if_three_and_over_half_have_a_record(client, server, caplog, records, advised):
+async def test_client_advises_the_median_if_three_and_over_half_have_a_record(
+    client, server, caplog, records, messages
+):
     await run_batch(client, server, records)
 
-    assert caplog.messages == ([ADVICE.format(advised, f'set memory="{advised}"')] if advised else [])
+    assert caplog.messages == messages
     assert not server.sandboxes
+
+
+async def test_stream_that_never_pauses_gets_one_warning_after_a_hundred_figures(client, server, caplog):
+    await client.create(**BUILD)
+
+    for _ in range(110):
+        await run_batch(client, server, ["2Gi"])
+
+    assert caplog.messages == [advice("2Gi", counts="100 of 100")]
+
+
+async def test_large_map_gets_one_warning_before_the_client_closes(client, server, caplog):
+    async def build(sandbox, _item):
+        set_status(server, sandbox.name, "2Gi")
+
+    await client.map(build, range(500), **BUILD)
+
+    assert len(caplog.messages) == 1
+
+
+@pytest.mark.parametrize("ending", ["TTL", "failure", "interruption", "close"])
+async def test_warning_that_waits_for_the_last_sandbox_comes_however_that_ends(client, server, caplog, ending):
+    last = await client.create(**BUILD)
+    await run_batch(client, server, ["2Gi"] * 3)
+    assert not caplog.messages
+
+    if ending == "TTL":
+        server.sandboxes.clear()
+        await last.delete()
+    elif ending == "failure":
+        set_status(server, last.name, None, phase="Failed")
+        await last.delete()
+    elif ending == "interruption":
+        client.sizing.leave_out(last.name)
+    else:
+        await client.close()
+
+    assert caplog.messages == [advice("2Gi", counts="3 of 4" if ending == "TTL" else "3 of 3")]
+
+
+async def test_three_heavy_builds_of_an_interrupted_batch_are_not_most(server, caplog):
+    async def build(sandbox, item):
+        if item >= 3:
+            await asyncio.Event().wait()
+        while len(server.sandboxes) + server.requests["DELETE"] < 20:  # noqa: ASYNC110 - The server has no event.
+            await asyncio.sleep(0.01)
+        set_status(server, sandbox.name, "2Gi")
+
+    async with AsyncClient(access=server.access) as client:
+        batch = asyncio.create_task(client.map(build, range(20), **BUILD))
+        while server.requests["DELETE"] < 3:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        await cancel(batch)
+
+    assert not caplog.messages
 
 
 async def test_each_size_is_counted_apart_and_read_only_until_its_warning(client, server, caplog):
@@ -80,7 +156,7 @@ async def test_each_size_is_counted_apart_and_read_only_until_its_warning(client
     await run_batch(client, server, ["3Gi"] * 3, BUILD | {"memory_limit": "8Gi"})
 
     assert len(caplog.messages) == 2
-    assert server.requests["GET"] == 5 + 3 + 0 + 3
+    assert server.requests["GET"] == 5 + 5 + 0 + 3
 
 
 @pytest.mark.parametrize("status", [{"phase": "Failed"}, {"startedAt": None}], ids=["failed", "never started"])
@@ -88,7 +164,7 @@ async def test_sandboxes_that_did_not_run_to_their_end_are_left_out(client, serv
     await run_batch(client, server, ["1Gi"] * 3 + [None] * 5, **status)
     await run_batch(client, server, ["2Gi"] * 3)
 
-    assert caplog.messages == [ADVICE.format("2Gi", 'set memory="2Gi"')]
+    assert caplog.messages == [advice("2Gi")]
 
 
 async def test_advice_comes_also_if_the_failed_sandboxes_are_deleted_last(client, server, caplog):
@@ -96,8 +172,9 @@ async def test_advice_comes_also_if_the_failed_sandboxes_are_deleted_last(client
     await run_batch(client, server, ["2Gi"] * 4)
     assert not caplog.messages
 
-    set_status(server, failed[0].name, None, phase="Failed")
-    await failed[0].delete()
+    for sandbox in failed:
+        set_status(server, sandbox.name, None, phase="Failed")
+        await sandbox.delete()
 
     assert len(caplog.messages) == 1
 
@@ -166,7 +243,7 @@ async def test_advice_for_a_template_names_its_requests_within_their_limits(clie
 
     await run_batch(client, server, ["3Gi"] * 3, {"template": {"containers": containers}})
 
-    assert caplog.messages == [ADVICE.format(advised, f"raise their containers' memory requests to a sum of {advised}")]
+    assert caplog.messages == [advice(advised, f"raise their containers' memory requests to a sum of {advised}")]
 
 
 @pytest.mark.parametrize("containers", [None, "text", ["text"], [{"resources": 1}]])
@@ -180,7 +257,7 @@ async def test_advice_names_the_pool_if_any_sandbox_has_started_warm(client, ser
     await run_batch(client, server, ["2Gi"], placement={"pool": "builds"})
     await run_batch(client, server, ["2Gi"] * 2)
 
-    assert caplog.messages == [ADVICE.format("2Gi", 'set memory="2Gi", and reserve the same in SandboxPool builds')]
+    assert caplog.messages == [advice("2Gi", 'set memory="2Gi", and reserve the same in SandboxPool builds')]
 
 
 def test_blocks_and_deletes_by_name_count_also_in_the_blocking_client(server, caplog):
