@@ -12,6 +12,7 @@ from sandberth.frameworks.inspect_ai.nodes import apply_node_variables
 from sandberth.frameworks.inspect_ai.plan import Build, ConfigError, Copy, Image, Plan
 from sandberth.frameworks.inspect_ai.variables import Variables
 
+CPU = "SANDBERTH_INSPECT_CPU"
 MEMORY = "SANDBERTH_INSPECT_MEMORY"
 LIMIT = "SANDBERTH_INSPECT_MEMORY_LIMIT"
 CHECKED = "healthcheck: {test: check}"
@@ -51,6 +52,37 @@ def pod_of(plan: Plan) -> dict:
 def test_memory_sizes_come_from_the_service_and_then_from_the_variables(read, keys, variables, sizes):
     for plan in (read(file(keys), **variables), *([] if keys else [plan_of("a:1", variables)])):
         assert (plan.fields["memory"], plan.fields.get("memory_limit")) == sizes
+
+
+@pytest.mark.parametrize(
+    ("keys", "value", "cpu"),
+    [
+        ("", "", None),
+        ("", "4", "4"),
+        ("", " 0.5 ", "500m"),
+        ("", "1500m", "1500m"),
+        ("cpus: 0", "4", "4"),
+        ("cpus: 2", "4", "2"),
+        ("deploy: {resources: {reservations: {cpus: 2}}}", "4", "4"),
+    ],
+)
+def test_cpu_comes_from_the_service_and_then_from_the_variable(read, keys, value, cpu):
+    for plan in (read(file(keys), **{CPU: value}), *([] if keys else [plan_of("a:1", {CPU: value})])):
+        assert plan.fields.get("cpu") == cpu
+
+
+@pytest.mark.parametrize(("value", "helper_request"), [("2", "100m"), ("50m", "50m")])
+def test_cpu_variable_limits_all_services_but_is_reserved_only_by_the_default_one(read, value, helper_request):
+    containers = pod_of(read(file(db=""), **{CPU: value}))["containers"]
+
+    cpus = [(each["resources"]["requests"]["cpu"], each["resources"]["limits"]["cpu"]) for each in containers]
+    assert cpus == [(value, value), (helper_request, value)]
+
+
+@pytest.mark.parametrize("value", ["0", "-1", "four", "1,5"])
+def test_invalid_cpu_variable_is_named(value):
+    with pytest.raises(ConfigError, match=f"{CPU} must be a number of CPUs"):
+        plan_of("a:1", {CPU: value})
 
 
 @pytest.mark.parametrize(

@@ -150,8 +150,8 @@ def _image_plan(service: ComposeService) -> Plan:
         fields["allow_privilege_escalation"] = True
     if size.memory_limit_bytes > size.memory_bytes:
         fields["memory_limit"] = format_bytes(size.memory_limit_bytes)
-    if size.cpu_millicores:
-        fields["cpu"] = format_cpu(size.cpu_millicores)
+    if millicores := size.cpu_millicores or size.default_millicores:
+        fields["cpu"] = format_cpu(millicores)
     if size.gpus:
         fields["extended"] = {GPU: size.gpus}
     if service.environment:

@@ -20,7 +20,10 @@ from sandberth.kube.names import SandboxCondition
 
 LOG = logging.getLogger(__name__)
 _MEMORY_FIX = "raise mem_limit in the Compose file, or SANDBERTH_INSPECT_MEMORY_LIMIT if the task sets none"
-_CPU_FIX = "unlike under Docker, a service may use only one CPU unless the Compose file sets `cpus`"
+_CPU_FIX = (
+    "unlike under Docker, a service may use only one CPU unless the Compose file sets `cpus` "
+    "or you set SANDBERTH_INSPECT_CPU (docs/sizing.md)"
+)
 
 
 class SampleLostError(SandberthError):

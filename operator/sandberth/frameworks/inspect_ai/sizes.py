@@ -1,11 +1,15 @@
 """Reads a service's CPU, memory and GPUs. Docker limits nothing by default, so the default memory limit is generous."""
 
 import re
+from contextlib import suppress
 from dataclasses import dataclass
 
+from sandberth.core.quantity import QuantityError, cpu_millicores
+from sandberth.frameworks.inspect_ai.plan import ConfigError
 from sandberth.frameworks.inspect_ai.section import Section, size_bytes
 
 GPU = "nvidia.com/gpu"
+CPU_VARIABLE = "SANDBERTH_INSPECT_CPU"
 MEMORY_VARIABLE = "SANDBERTH_INSPECT_MEMORY"
 MEMORY_LIMIT_VARIABLE = "SANDBERTH_INSPECT_MEMORY_LIMIT"
 MAX_RESERVED_VARIABLE = "SANDBERTH_INSPECT_MAX_RESERVED_MEMORY"
@@ -17,6 +21,7 @@ _DEFAULT_MEMORY_LIMIT_BYTES = 4 * 2**30
 @dataclass(frozen=True)
 class Size:
     cpu_millicores: int | None
+    default_millicores: int | None  # From CPU_VARIABLE, for a service without a CPU of its own.
     memory_bytes: int
     memory_limit_bytes: int
     gpus: int
@@ -28,12 +33,13 @@ def size_of(service: Section) -> Size:
     resources = deploy.section("resources")
     limits = resources.section("limits")
     reservations = resources.section("reservations")
+    values = service.source.variables.values
+    default_cpu = _variable_millicores(values.get(CPU_VARIABLE, "").strip())
     cpu = _agreed(service, "cpus", service.millicores("cpus"), limits.millicores("cpus"))
     if reserved_cpu := reservations.millicores("cpus"):
-        cpu = cpu or max(reserved_cpu, DEFAULT_MILLICORES)
+        cpu = cpu or max(reserved_cpu, default_cpu or DEFAULT_MILLICORES)
     limit = _agreed(service, "mem_limit", service.size_bytes("mem_limit"), limits.size_bytes("memory"))
     memory = max(service.size_bytes("mem_reservation") or 0, reservations.size_bytes("memory") or 0)
-    values = service.source.variables.values
     is_capped = False
     if limit is None:
         default, default_limit = (size_bytes(values.get(it, ""), it) for it in (MEMORY_VARIABLE, MEMORY_LIMIT_VARIABLE))
@@ -48,7 +54,17 @@ def size_of(service: Section) -> Size:
     gpus = sum(map(_gpus, (*service.entries("gpus", "count"), *reservations.entries("devices", "count"))))
     for section in (limits, reservations, resources, deploy):
         section.reject_rest()
-    return Size(cpu, memory, limit, gpus, is_capped)
+    return Size(cpu, default_cpu, memory, limit, gpus, is_capped)
+
+
+def _variable_millicores(text: str) -> int | None:
+    if not text:
+        return None
+    with suppress(QuantityError):
+        millicores = cpu_millicores(text)
+        if millicores > 0:
+            return millicores
+    raise ConfigError(f"{CPU_VARIABLE} must be a number of CPUs above 0, such as 4, 0.5 or 500m, not {text!r}")
 
 
 def _agreed(service: Section, key: str, short: int | None, long: int | None) -> int | None:

@@ -163,9 +163,11 @@ def _container_name(name: str, index: int) -> str:
 
 def _container(service: ComposeService, name: str, *, is_default: bool) -> Object:
     size = service.size
-    # Without `cpus`, each service may use one CPU. Only the default one reserves it, as the others mostly wait.
-    reserved = size.cpu_millicores or (DEFAULT_MILLICORES if is_default else _HELPER_MILLICORES)
-    limits = {"cpu": format_cpu(size.cpu_millicores or DEFAULT_MILLICORES), GPU: size.gpus}
+    # Without `cpus`, each service may use the default. Only the default service reserves it, as the others mostly wait.
+    allowed = size.cpu_millicores or size.default_millicores or DEFAULT_MILLICORES
+    is_helper = not is_default and size.cpu_millicores is None
+    reserved = min(allowed, _HELPER_MILLICORES) if is_helper else allowed
+    limits = {"cpu": format_cpu(allowed), GPU: size.gpus}
     container = {
         "name": name,
         "image": service.image.reference,
