@@ -150,8 +150,8 @@ spec:
       for: 10m
       labels: {severity: warning}
       annotations:
-        summary: Sandboxes are being slowed by a lack of CPU.
-        description: "{{ $value }} overcommitted nodes stay busy. Set the flag best-of-k-cpu-ceiling, or lower it if it is set."
+        summary: Sandboxes may be slowed by a lack of CPU.
+        description: "{{ $value }} overcommitted nodes stay busy. That does not harm builds that reserve their CPU. Size other busy Sandboxes like them (docs/sizing.md), or add nodes."
         runbook_url: docs/runbook.md#sandberthcpusaturated
     - alert: SandberthZombies
       expr: max(sandberth_zombies) > 0

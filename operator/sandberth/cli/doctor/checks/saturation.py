@@ -1,4 +1,4 @@
-"""Warns of overcommitted nodes that stay so busy that their Sandboxes slow each other down."""
+"""Warns of overcommitted nodes that stay so busy that their Sandboxes may slow each other down."""
 
 from collections.abc import Iterator
 from datetime import datetime
@@ -6,7 +6,6 @@ from datetime import datetime
 from sandberth.cli.doctor.checks.finding import Finding, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.core.wording import counted
-from sandberth.flags import OVERCOMMIT
 from sandberth.kube.names import NodeCapacityCondition
 
 _CEILING = "best-of-k-cpu-ceiling"
@@ -19,7 +18,7 @@ def check_saturation(installation: Installation, now: datetime) -> Iterator[Find
     names = sorted(each["metadata"]["name"] for each in installation.capacities if _stays_saturated(each, now))
     if names:
         nodes = counted(len(names), "overcommitted node")
-        message = f"Sandboxes are being slowed on {nodes} whose CPU has been busy for over a minute: {some(names)}"
+        message = f"Sandboxes may be slowed on {nodes} whose CPU has been busy for over a minute: {some(names)}"
         yield warning("cpu", message, _advice(installation))
 
 
@@ -34,8 +33,11 @@ def _stays_saturated(capacity: Object, now: datetime) -> bool:
 def _advice(installation: Installation) -> str:
     flags = installation.read_flags().flags
     if not flags.best_of_k_cpu_ceiling:
-        return f"sandberth flags set {_CEILING}=100 makes new Sandboxes wait for idle CPU; or add nodes"
+        return (
+            "change nothing for builds that reserve their CPU; "
+            "size other busy Sandboxes like them (docs/sizing.md), or add nodes"
+        )
     return (
         f"{_CEILING}={flags.best_of_k_cpu_ceiling} holds back only new Sandboxes; "
-        f"if running ones often get busy together, lower it or {OVERCOMMIT}"
+        "give those that get busy later a template that requests their CPU (docs/sizing.md), or add nodes"
     )
