@@ -63,6 +63,8 @@ class Tally:
         """Count a Sandbox that could not be read as one that has held no more than it reserves."""
         self._running -= 1
         self._without_record += 1
+        if self._without_record >= self._records.total():  # Many that a TTL has removed can end a majority.
+            self._advised_bytes = None
         self._warn_if_due()
 
     def leave_out_failed(self) -> None:
@@ -97,7 +99,7 @@ class Tally:
             fix += f", and reserve the same in SandboxPool {self._pool}"
         LOG.warning(
             "Most Sandboxes that reserve %s (%d of %d) have held about %s, so a large batch may lose some: %s; "
-            "builds need their CPU reserved too (docs/sizing.md)",
+            "builds need their CPU reserved too, and agents no change unless some are lost (docs/sizing.md)",
             wording.reserved,
             with_record,
             with_record + self._without_record,

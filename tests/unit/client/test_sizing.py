@@ -21,7 +21,7 @@ def advice(held, fix=None, *, counts="3 of 3"):
     fix = fix or f'set memory="{held}"'
     return (
         f"Most Sandboxes that reserve 512Mi ({counts}) have held about {held}, so a large batch may lose some: {fix}; "
-        "builds need their CPU reserved too (docs/sizing.md)"
+        "builds need their CPU reserved too, and agents no change unless some are lost (docs/sizing.md)"
     )
 
 
@@ -130,6 +130,18 @@ async def test_warning_that_waits_for_the_last_sandbox_comes_however_that_ends(c
         await client.close()
 
     assert caplog.messages == [advice("2Gi", counts="3 of 4" if ending == "TTL" else "3 of 3")]
+
+
+async def test_warning_that_waits_is_dropped_if_later_sandboxes_end_its_majority(client, server, caplog):
+    light = [await client.create(**BUILD)]
+    await run_batch(client, server, ["2Gi"] * 3)
+    light += [await client.create(**BUILD) for _ in range(5)]
+    server.sandboxes.clear()
+
+    for sandbox in light:
+        await sandbox.delete()
+
+    assert not caplog.messages
 
 
 async def test_three_heavy_builds_of_an_interrupted_batch_are_not_most(server, caplog):
