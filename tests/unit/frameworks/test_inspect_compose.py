@@ -63,7 +63,7 @@ def test_memory_sizes_come_from_the_service_and_then_from_the_variables(read, ke
         ("", "1500m", "1500m"),
         ("cpus: 0", "4", "4"),
         ("cpus: 2", "4", "2"),
-        ("deploy: {resources: {reservations: {cpus: 2}}}", "4", "4"),
+        ("deploy: {resources: {reservations: {cpus: 2}}}", "4", "2"),
     ],
 )
 def test_cpu_comes_from_the_service_and_then_from_the_variable(read, keys, value, cpu):
@@ -71,12 +71,12 @@ def test_cpu_comes_from_the_service_and_then_from_the_variable(read, keys, value
         assert plan.fields.get("cpu") == cpu
 
 
-@pytest.mark.parametrize(("value", "helper_request"), [("2", "100m"), ("50m", "50m")])
-def test_cpu_variable_limits_all_services_but_is_reserved_only_by_the_default_one(read, value, helper_request):
-    containers = pod_of(read(file(db=""), **{CPU: value}))["containers"]
+@pytest.mark.parametrize(("value", "requests"), [("4", ["1", "100m"]), ("50m", ["50m", "50m"])])
+def test_cpu_variable_limits_all_services_of_a_template_but_raises_no_request(read, value, requests):
+    resources = [each["resources"] for each in pod_of(read(file(db=""), **{CPU: value}))["containers"]]
 
-    cpus = [(each["resources"]["requests"]["cpu"], each["resources"]["limits"]["cpu"]) for each in containers]
-    assert cpus == [(value, value), (helper_request, value)]
+    assert [each["requests"]["cpu"] for each in resources] == requests
+    assert [each["limits"]["cpu"] for each in resources] == [value, value]
 
 
 @pytest.mark.parametrize("value", ["0", "-1", "four", "1,5"])

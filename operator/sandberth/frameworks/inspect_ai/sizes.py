@@ -37,7 +37,7 @@ def size_of(service: Section) -> Size:
     default_cpu = _variable_millicores(values.get(CPU_VARIABLE, "").strip())
     cpu = _agreed(service, "cpus", service.millicores("cpus"), limits.millicores("cpus"))
     if reserved_cpu := reservations.millicores("cpus"):
-        cpu = cpu or max(reserved_cpu, default_cpu or DEFAULT_MILLICORES)
+        cpu = cpu or max(reserved_cpu, DEFAULT_MILLICORES)
     limit = _agreed(service, "mem_limit", service.size_bytes("mem_limit"), limits.size_bytes("memory"))
     memory = max(service.size_bytes("mem_reservation") or 0, reservations.size_bytes("memory") or 0)
     is_capped = False

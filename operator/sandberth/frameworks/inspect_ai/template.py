@@ -163,10 +163,11 @@ def _container_name(name: str, index: int) -> str:
 
 def _container(service: ComposeService, name: str, *, is_default: bool) -> Object:
     size = service.size
-    # Without `cpus`, each service may use the default. Only the default service reserves it, as the others mostly wait.
     allowed = size.cpu_millicores or size.default_millicores or DEFAULT_MILLICORES
-    is_helper = not is_default and size.cpu_millicores is None
-    reserved = min(allowed, _HELPER_MILLICORES) if is_helper else allowed
+    # Without `cpus`, only the default service reserves a CPU, as the others mostly wait. A template's requests are not
+    # overcommitted, so it must not reserve the four CPUs that the variable gives a build of one.
+    usual = DEFAULT_MILLICORES if is_default else _HELPER_MILLICORES
+    reserved = size.cpu_millicores or min(usual, allowed)
     limits = {"cpu": format_cpu(allowed), GPU: size.gpus}
     container = {
         "name": name,
