@@ -5,7 +5,7 @@ from typing import NamedTuple
 from sandberth.cli.common.fixes import FIXES
 from sandberth.cli.inspection.analysis.ceilings import recorded_remedy
 from sandberth.cli.inspection.analysis.explanation import Explanation
-from sandberth.cli.inspection.analysis.obstacles import FREE_CAPACITY, REMEDIES, TOO_LARGE
+from sandberth.cli.inspection.analysis.obstacles import FREE_CPU, REMEDIES, TOO_LARGE
 from sandberth.control.scheduling.explanation import EXCEEDS_ALL_NODES, quoted_estimate
 from sandberth.control.scheduling.quota import EXCEEDS_WHOLE_QUOTA
 from sandberth.core.nodes.constraints import Rejection
@@ -42,7 +42,7 @@ def general_advice(answer: Explanation) -> list[Advice]:
     rejected = {} if status.placement is None else status.placement.rejected
     # A lack of room comes first. Most nodes may be other teams', and a selector that excludes them is no mistake.
     found = [Advice(why.value, _remedy(why, placed.message)) for why in reversed(Rejection) if why in rejected]
-    return found or [Advice(reason, FREE_CAPACITY)]  # The cluster has no nodes, or kube-scheduler has found none.
+    return found or [Advice(reason, FREE_CPU)]  # The cluster has no nodes, or kube-scheduler has found none.
 
 
 def _remedy(rejection: Rejection, message: str) -> str:
