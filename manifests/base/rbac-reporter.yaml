@@ -13,6 +13,8 @@ metadata:
 rules:
 # the kubelet's own rights: /pods and /stats/summary, of any node; not nodes/proxy, which also runs commands in pods
 - {apiGroups: [""], resources: [nodes/pods, nodes/stats], verbs: [get]}
+# optional: /metrics/cadvisor tells a Pod's shared memory, and so all memory of gVisor, from its page cache
+- {apiGroups: [""], resources: [nodes/metrics], verbs: [get]}
 # to read the owner and the last epoch
 - {apiGroups: [sandberth.dev], resources: [nodecapacities], verbs: [get]}
 - {apiGroups: [sandberth.dev], resources: [nodecapacities/status], verbs: [patch]}

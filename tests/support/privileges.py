@@ -49,6 +49,7 @@ PROGRAMS: set[Rule] = {
     ("Role/sandberth-operator", "configmaps.", ("sandberth-flags", "sandberth-flags-status"), ("patch",)),
     ("Role/sandberth-operator", "leases.coordination.k8s.io", (), ("create",)),
     ("Role/sandberth-operator", "leases.coordination.k8s.io", (names.OPERATOR_LEASE,), ("get", "update")),
+    ("ClusterRole/sandberth-reporter", "nodes/metrics.", (), ("get",)),
     ("ClusterRole/sandberth-reporter", "nodes/pods.", (), ("get",)),
     ("ClusterRole/sandberth-reporter", "nodes/stats.", (), ("get",)),
     ("ClusterRole/sandberth-reporter", "nodecapacities.sandberth.dev", (), ("get",)),

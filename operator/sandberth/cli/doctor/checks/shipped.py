@@ -82,8 +82,14 @@ def _rights_of(role: Object, account: str, namespace: str) -> Iterator[Right]:
 
 def effect_of_lacking(right: Right) -> str:
     """Return what does not work without an optional permission, or "" if Sandberth cannot do without it."""
-    if right.account != names.OPERATOR_SERVICE_ACCOUNT:
-        return ""
+    if right.account == names.OPERATOR_SERVICE_ACCOUNT:
+        return _effect_on_operator(right)
+    if (right.resource, right.subresource) == ("nodes", "metrics"):
+        return "page cache may count as a Sandbox's memory, which misleads the ceiling and the advice under gVisor"
+    return ""
+
+
+def _effect_on_operator(right: Right) -> str:
     if right.resource == "configmaps" and right.namespace:
         return "the flags in force are not published"
     if right.resource in {"namespaces", names.NETWORK_POLICIES}:
