@@ -1,8 +1,17 @@
-"""Kubelet responses of realistic size and detail: the Pod list and the stats summary."""
+"""Kubelet responses of realistic size and detail: the Pod list, the stats summary and cAdvisor's metrics."""
 
+from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 Document = dict[str, Any]
+# The response of a kubelet 1.34 on kind, with cgroup v1, without its other Pods and the lines on its machine.
+RECORDED_METRICS = Path(__file__).with_name("cadvisor-metrics.txt")
+RECORDED_PODS = {
+    "gvisor": "b2d59737-2f2f-4ccd-a7ac-ec4a91dd9f7e",
+    "reader": "86164264-3c99-4118-b8d6-705f5f144e65",
+    "tmpfs": "5e33074b-215a-4bac-81e8-7cf5133f9c6a",
+}
 
 
 def a_pod_document(
@@ -127,3 +136,31 @@ def a_summary(
             for number in range(pods)
         ],
     }
+
+
+def a_pod_uid(number: int) -> str:
+    return str(UUID(int=number))
+
+
+def memory_metrics(cgroup: str, *, shared: int = 0, active: int = 0, inactive: int = 0) -> bytes:
+    """Return the lines of /metrics/cadvisor that tell the shared memory of a cgroup, in bytes."""
+    amounts = {
+        "cache": shared + active + inactive,
+        "total_active_file_bytes": active,
+        "total_inactive_file_bytes": inactive,
+    }
+    labels = f'container="",id="{cgroup}",image="",name="",namespace="team",pod="box"'
+    lines = [f"container_memory_{name}{{{labels}}} {amount} 1798761600000\n" for name, amount in amounts.items()]
+    return "".join(lines).encode()
+
+
+def recorded_metrics(pods: int) -> bytes:
+    """Return a response to /metrics/cadvisor in which one Pod of a real response is repeated."""
+    uid = RECORDED_PODS["reader"].encode()
+    lines = []
+    for line in RECORDED_METRICS.read_bytes().splitlines(keepends=True):
+        if uid in line:
+            lines += [line.replace(uid, a_pod_uid(number).encode()) for number in range(pods)]
+        elif b"/pod" not in line:
+            lines.append(line)
+    return b"".join(lines)

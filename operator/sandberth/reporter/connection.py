@@ -8,7 +8,7 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -26,8 +26,11 @@ from sandberth.kube.api.paths import JSON
 from sandberth.kube.api.tls import client_context
 
 T = TypeVar("T")
+BodyReader = Callable[
+    [Iterator[bytes]], bytes
+]  # Gets the pieces of a response as they arrive, and returns what to keep.
 
-# The size limit leaves a wide margin, because a kubelet's list of 100 Pods is about 1 MiB.
+# The size limit leaves a wide margin, because a kubelet's list of 100 Pods is about 1 MiB, and their metrics 5 MiB.
 MAX_RESPONSE_BYTES: Final = 64 * 2**20
 _PIECE_BYTES: Final = 2**16
 
@@ -35,11 +38,12 @@ _PIECE_BYTES: Final = 2**16
 class Connection:
     """Sends one request at a time over a connection that stays open. Each try times out after `timeout_seconds`."""
 
-    def __init__(self, access: ClusterAccess, timeout_seconds: float) -> None:
+    def __init__(self, access: ClusterAccess, timeout_seconds: float, read_body: BodyReader = b"".join) -> None:
         if access.proxy:
             raise SandberthError(f"{access.server} is behind the proxy {access.proxy}, which is not supported here")
         self._access = access
         self._timeout_seconds = timeout_seconds
+        self._read_body = read_body
         self._logins = Logins(access)
         self._turn = asyncio.Lock()
         self._http: _Http | None = None
@@ -71,7 +75,7 @@ class Connection:
                         if method != "GET":
                             raise
                 self.close()
-                self._http = _Http(self._access, login, self._timeout_seconds)
+                self._http = _Http(self._access, login, self._timeout_seconds, self._read_body)
                 return await self._http.exchange(method, path, content, headers)
         except ValueError as error:
             if isinstance(error, OSError):  # A certificate that does not verify raises an error of both kinds.
@@ -85,8 +89,9 @@ class Connection:
 class _Http(HTTPConnection):
     """Unlike HTTPSConnection, this can verify a name other than the host's, and be aborted from the event loop."""
 
-    def __init__(self, access: ClusterAccess, login: Login, timeout_seconds: float) -> None:
+    def __init__(self, access: ClusterAccess, login: Login, timeout_seconds: float, read_body: BodyReader) -> None:
         url = urlsplit(access.server)
+        self._read_body = read_body
         self._tls = login.tls
         self._is_https = url.scheme == "https"
         self.default_port = 443 if self._is_https else 80
@@ -143,23 +148,22 @@ class _Http(HTTPConnection):
                     self.putheader(name, value.encode())
                 self.endheaders(content)
                 with self.getresponse() as response:
-                    return response, _whole_body(response)
+                    read_body = self._read_body if response.status < 300 else b"".join
+                    return response, read_body(_pieces(response))
             finally:
                 if self._is_aborted:
                     self.close()
 
 
-def _whole_body(response: HTTPResponse) -> bytes:
-    pieces = []
+def _pieces(response: HTTPResponse) -> Iterator[bytes]:
     size = 0
     while piece := response.read(_PIECE_BYTES):
-        pieces.append(piece)
         size += len(piece)
         if size > MAX_RESPONSE_BYTES:
             raise ConnectionError(f"the response is larger than {MAX_RESPONSE_BYTES // 2**20} MiB")
+        yield piece
     if response.length:
         raise IncompleteRead(b"", response.length)
-    return b"".join(pieces)
 
 
 async def _in_thread(call: Callable[[], T]) -> T:

@@ -14,11 +14,13 @@ import msgspec
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.reporter.cadvisor import wanted_lines
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.kubelet import Kubelet, kubelet_access
 from sandberth.reporter.kubelet_source import KubeletReporter
 from sandberth.reporter.process import run_until_stopped, set_up_logging
 from sandberth.reporter.settings import KubeletSettings
+from sandberth.reporter.shmem import SharedMemory
 from sandberth.reporter.writing import ReportApi
 
 _MAX_REQUEST_SECONDS = 10.0
@@ -52,7 +54,9 @@ async def _run(settings: KubeletSettings) -> int:
             "use --source api, or a token of that user (`kubectl create token`)"
         )
     api = Connection(access, request_seconds)
-    kubelet = Kubelet(Connection(kubelet_access(settings, access.tokens), request_seconds), pod_uid=settings.pod_uid)
+    to_kubelet = kubelet_access(settings, access.tokens)
+    shared = SharedMemory(Connection(to_kubelet, request_seconds, wanted_lines))
+    kubelet = Kubelet(Connection(to_kubelet, request_seconds), pod_uid=settings.pod_uid, shared=shared)
     reporter = KubeletReporter(kubelet, ReportApi(api.request), settings, rng=Random())
     return await run_until_stopped(reporter, settings.metrics_host, settings.metrics_port)
 

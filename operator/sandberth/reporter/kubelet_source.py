@@ -167,15 +167,16 @@ class KubeletReporter:
     async def _usage(self) -> KubeletUsage | None:
         """Return the node's usage, or None if it is disabled or unknown.
 
-        While the last measurement still counts, a timeout fails the whole report, which is then retried. One without
-        usage would replace that measurement, and the node's penalty would make Sandboxes pass over its warm Pods.
+        While the last measurement still counts, a transient error fails the whole report, which is then retried. One
+        without usage would replace that measurement, and the node's penalty would make Sandboxes pass over its warm
+        Pods.
         """
         if self.settings.usage is not UsageSource.METRICS:
             return None
         try:
             used = await self._kubelet.usage()
         except KubeletError as error:
-            if error.is_timeout and self._clock() < self._retry_stats_until_s:
+            if error.is_transient and self._clock() < self._retry_stats_until_s:
                 raise
             self._stats.begin(error.cause, f"Reports leave usage out: {error}")
             return None

@@ -15,7 +15,7 @@ from typing import Any
 
 from tests.support.certificates import Pair, self_signed
 from tests.support.http_fake import HttpFake, Reply, Request, http_fake
-from tests.support.kubelet_documents import a_pod_document, a_pod_list, a_summary
+from tests.support.kubelet_documents import a_pod_document, a_pod_list, a_summary, recorded_metrics
 
 INTERVAL_SECONDS = 20.0
 CAPACITY = "/apis/sandberth.dev/v1alpha1/nodecapacities/node-1"
@@ -67,6 +67,7 @@ def kubelet_of(fake: HttpFake, pods: int) -> int:
     content = json.dumps(a_pod_list(*documents)).encode()
     fake.answers["/pods"] = Reply(content, chunked=True)
     fake.answers["/stats/summary"] = Reply(json.dumps(a_summary(pods=pods)).encode(), chunked=True)
+    fake.answers["/metrics/cadvisor"] = Reply(recorded_metrics(pods), chunked=True)
     return len(content)
 
 

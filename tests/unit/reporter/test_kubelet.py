@@ -288,6 +288,16 @@ async def test_error_message_explains_the_http_status_code_that_the_kubelet_retu
         await a_kubelet(server, str(pair.certificate)).pods()
 
 
+@pytest.mark.parametrize(("status", "is_transient"), [(500, True), (403, False), (404, False)])
+async def test_only_a_server_error_of_the_summary_is_transient(server, pair, status, is_transient):
+    server.answers["/stats/summary"] = Reply(b"failed to list pod stats", status)
+
+    with pytest.raises(KubeletError) as caught:
+        await a_kubelet(server, str(pair.certificate)).usage()
+
+    assert caught.value.is_transient == is_transient
+
+
 async def test_ipv6_kubelet_address_is_put_in_brackets() -> None:
     settings = KubeletSettings(node_name="node-1", address="fd00::7", insecure_tls=True)
 
@@ -301,6 +311,31 @@ def test_memory_use_leaves_out_page_cache_and_the_system(total, available, used)
     meminfo = f"MemTotal:  {total} kB\nMemFree:  1 kB\nMemAvailable:  {available} kB\n"
 
     assert read_usage(json.dumps({"node": node}).encode(), meminfo).node.memory_bytes == used * 1024
+
+
+@pytest.mark.parametrize(("huge_pages", "used"), [(0, 2600), (2000, 600), (9000, 2600)], ids=["none", "some", "lxcfs"])
+def test_memory_usage_leaves_out_huge_pages(huge_pages, used):
+    meminfo = f"MemTotal:  6000 kB\nMemAvailable:  3400 kB\nHugetlb:  {huge_pages} kB\n"
+    summary = a_summary()
+    summary["node"]["systemContainers"] = [{"name": "pods", "memory": {"workingSetBytes": 2700 * 1024}}]
+
+    assert read_usage(encoded(summary), meminfo).node.memory_bytes == used * 1024
+
+
+def test_memory_usage_leaves_out_page_cache_also_without_the_cgroup_of_all_pods():
+    summary = a_summary(working_set_bytes=3600 * 1024)
+
+    assert read_usage(encoded(summary), "MemTotal: 4000 kB\nMemAvailable: 3400 kB").node.memory_bytes == 600 * 1024
+
+
+@pytest.mark.parametrize(("of_pod", "of_node", "kib"), [(50, 300, 150), (400, 300, 400), (5000, 5000, 900)])
+def test_shared_memory_of_a_pod_counts_up_to_that_of_the_node_and_its_working_set(of_pod, of_node, kib):
+    summary = a_summary(pods=1)
+    summary["pods"][0]["memory"] = {"workingSetBytes": 900 * 1024, "rssBytes": 100 * 1024}
+
+    usage = read_usage(encoded(summary), f"Shmem: {of_node} kB", {"uid-pod-0": of_pod * 1024})
+
+    assert usage.pod_memory == {"uid-pod-0": kib * 1024}
 
 
 @pytest.mark.parametrize(

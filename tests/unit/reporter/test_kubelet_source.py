@@ -13,7 +13,7 @@ import pytest
 from sandberth.core.resources import Resources
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.resources.pods import PodFacts
-from sandberth.reporter.kubelet import KubeletError, KubeletPods, KubeletUsage
+from sandberth.reporter.kubelet import STATS_PATH, KubeletError, KubeletPods, KubeletUsage
 from sandberth.reporter.kubelet_source import KubeletReporter
 from sandberth.reporter.settings import KubeletSettings, UsageSource
 from tests.unit.pods import a_pod
@@ -506,10 +506,11 @@ async def test_reporter_metrics_count_reports_and_pods() -> None:
     assert "sandberth_reporter_pods 1\n" in text
 
 
-async def test_last_measurement_stays_in_force_for_two_intervals_while_the_statistics_time_out() -> None:
+@pytest.mark.parametrize("cause", ["TimeoutError", f"{STATS_PATH} 500"])
+async def test_last_measurement_stays_in_force_for_two_intervals_while_the_summary_fails(cause: str) -> None:
     harness = Harness()
     await harness.tick()
-    harness.kubelet.stats_fault = KubeletError("TimeoutError", "no response")
+    harness.kubelet.stats_fault = KubeletError(cause, "no summary")
 
     harness.now_s += SETTINGS.interval_seconds
     await harness.tick()

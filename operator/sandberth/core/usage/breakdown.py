@@ -51,8 +51,8 @@ def break_down(
 def _scaled_to_total(samples: dict[str, int], total: int) -> tuple[dict[str, int], float]:
     """Return samples that add up to at most the total, and the factor by which they were too high.
 
-    Under gVisor, for example, the kubelet's memory samples can be twice the real usage. The total is trusted, so with
-    a total of 4Gi, samples of 5Gi and 3Gi become 2.5Gi and 1.5Gi.
+    Memory samples include page cache if the reporter cannot tell it from a Pod's shared memory. The total is trusted,
+    so with a total of 4Gi, samples of 5Gi and 3Gi become 2.5Gi and 1.5Gi.
     """
     sum_of_samples = sum(samples.values())
     inflation = max(1.0, sum_of_samples / max(1, total))

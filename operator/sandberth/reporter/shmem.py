@@ -1,0 +1,72 @@
+"""Asks the kubelet for each Pod's shared memory (`cadvisor.py`), and does without it if the kubelet cannot tell.
+
+Without a Pod's figure, its page cache counts as used, up to all shared memory of the node. Two such reports in a row
+would raise its `heldMemory` for good, so a brief failure keeps the last figures.
+"""
+
+import asyncio
+import logging
+from typing import Final
+
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.reporter.cadvisor import read_shared_memory
+from sandberth.reporter.connection import Connection
+from sandberth.reporter.problemlog import ProblemLog
+
+LOG = logging.getLogger(__name__)
+METRICS_PATH: Final = "/metrics/cadvisor"
+# If a tenth of the requests fail, five do so in a row about once a month.
+_MAX_FAILURES: Final = 5
+# A request that keeps failing delays each report, or makes the kubelet ask the API server for the permission again.
+_PAUSED_REPORTS: Final = 15
+
+
+class SharedMemory:
+    """The last known shared memory of a node's Pods. Give it a connection of its own that keeps only `wanted_lines`."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._figures: dict[str, int] = {}
+        self._failures = 0  # In a row.
+        self._reports_to_skip = 0
+        self._problem = ProblemLog(LOG, "The shared memory of each Pod is known again.")
+
+    async def by_pod(self, timeout_seconds: float) -> dict[str, int]:
+        """Return bytes by Pod UID, for those Pods whose figure is known. Call it once for each report."""
+        if self._reports_to_skip:
+            self._reports_to_skip -= 1
+        else:
+            await self._refresh(timeout_seconds)
+        return self._figures
+
+    async def _refresh(self, timeout_seconds: float) -> None:
+        try:
+            async with asyncio.timeout(timeout_seconds):
+                content = await self._connection.request("GET", METRICS_PATH)
+        except (ApiError, Unreachable, TimeoutError) as error:
+            self._fail(_cause(error))
+            return
+        figures = read_shared_memory(content)
+        if not figures:
+            self._fail("it has no figures of Pods, as with the feature gate PodAndContainerStatsFromCRI")
+            return
+        self._figures = figures
+        self._failures = 0
+        self._problem.end()
+
+    def _fail(self, cause: str) -> None:
+        self._failures += 1
+        if self._failures >= _MAX_FAILURES:
+            self._figures = {}
+            self._reports_to_skip = _PAUSED_REPORTS
+        if not self._figures:
+            text = f"Page cache may count as a Pod's memory, because the kubelet's {METRICS_PATH} fails: {cause}"
+            self._problem.begin("failing", text)
+
+
+def _cause(error: Exception) -> str:
+    if isinstance(error, ApiError) and error.status == 403:
+        return "403, this service account lacks permission to get nodes/metrics"
+    if isinstance(error, TimeoutError):
+        return "no response in time"
+    return str(error)
