@@ -15,6 +15,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
+from sandberth.core.errors import SandberthError
+
 _CACHE: Final = b"cache"
 _ACTIVE_FILE: Final = b"total_active_file_bytes"
 _INACTIVE_FILE: Final = b"total_inactive_file_bytes"
@@ -28,23 +30,29 @@ _CGROUP_LABEL: Final = re.compile(rb'(?:^|,)id="(?P<path>[^"]*)"')
 # The UID of a static Pod is a hash without dashes.
 _POD_CGROUP: Final = re.compile(rb"pod(?P<uid>[0-9a-f_-]{32,36})(?:\.slice)?$")
 _MAX_LINE_BYTES: Final = 2**16
-_MAX_BYTES: Final = 2**63
+_MAX_KEPT_BYTES: Final = 4 * 2**20  # The wanted lines of 250 Pods take 0.7 MiB.
+_MAX_AMOUNT: Final = 2**63
 
 
 def wanted_lines(pieces: Iterable[bytes]) -> bytes:
-    """Return the lines that `read_shared_memory` needs, without ever holding the whole response."""
-    kept: list[bytes] = []
+    """Return the lines that `read_shared_memory` needs, without ever holding the whole response.
+
+    Raises SandberthError if they are too many, as parsing them would hold up the report.
+    """
+    kept = bytearray()
     unfinished = b"\n"  # The last line so far, with the newline before it.
     for piece in pieces:
         text = unfinished + piece
         last_newline = text.rfind(b"\n")
         if last_newline < 0:  # This is the rest of an overlong line.
             continue
-        kept += _WANTED_LINE.findall(text, 0, last_newline)
+        kept += b"".join(_WANTED_LINE.findall(text, 0, last_newline))
+        if len(kept) > _MAX_KEPT_BYTES:
+            raise SandberthError(f"its lines on memory are larger than {_MAX_KEPT_BYTES // 2**20} MiB")
         unfinished = text[last_newline:]
         if len(unfinished) > _MAX_LINE_BYTES:
             unfinished = b""
-    return b"".join(kept) + b"\n"
+    return bytes(kept) + b"\n"
 
 
 def read_shared_memory(content: bytes) -> dict[str, int]:
@@ -85,7 +93,7 @@ def _bytes(text: bytes) -> int | None:
         amount = float(text)
     except ValueError:
         return None
-    return int(amount) if 0 <= amount < _MAX_BYTES else None  # NaN is in no range.
+    return int(amount) if 0 <= amount < _MAX_AMOUNT else None  # NaN is in no range.
 
 
 def _shared_bytes(figures: dict[bytes, int]) -> int:

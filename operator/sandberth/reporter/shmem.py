@@ -8,7 +8,8 @@ import asyncio
 import logging
 from typing import Final
 
-from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.core.errors import SandberthError
+from sandberth.kube.api.errors import ApiError
 from sandberth.reporter.cadvisor import read_shared_memory
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.problemlog import ProblemLog
@@ -43,7 +44,7 @@ class SharedMemory:
         try:
             async with asyncio.timeout(timeout_seconds):
                 content = await self._connection.request("GET", METRICS_PATH)
-        except (ApiError, Unreachable, TimeoutError) as error:
+        except (SandberthError, TimeoutError) as error:
             self._fail(_cause(error))
             return
         figures = read_shared_memory(content)

@@ -8,7 +8,7 @@ import pytest
 
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.kubeconfig import ClusterAccess
-from sandberth.reporter import connection, kubelet
+from sandberth.reporter import cadvisor, connection, kubelet
 from sandberth.reporter.cadvisor import wanted_lines
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.kubelet import Kubelet, KubeletError
@@ -81,7 +81,8 @@ async def test_response_for_250_pods_is_accepted(server, samples):
         pytest.param(Reply(b"it broke", 500), "it broke", id="error"),
         pytest.param(Reply(how="hang"), "no response in time", id="silent"),
         pytest.param(Reply(METRICS, how="drip"), "no response in time", id="slow"),
-        pytest.param(Reply(METRICS * 100), "larger than", id="oversized"),
+        pytest.param(Reply(METRICS + b"#\n" * 100_000), "the response is larger than", id="oversized"),
+        pytest.param(Reply(METRICS * 20), "its lines on memory are larger than", id="too many cgroups"),
         pytest.param(Reply(METRICS * 2, how="cut"), "IncompleteRead", id="cut off"),
         pytest.param(Reply(memory_metrics("/")), "no figures of Pods", id="without Pods"),
     ],
@@ -90,6 +91,7 @@ async def test_failing_metrics_give_samples_with_page_cache_and_one_warning(
     server, samples, caplog, monkeypatch, *, reply, cause
 ):
     monkeypatch.setattr(connection, "MAX_RESPONSE_BYTES", 50 * len(METRICS))
+    monkeypatch.setattr(cadvisor, "_MAX_KEPT_BYTES", 10 * len(METRICS))
     if reply.how in {"hang", "drip"}:
         monkeypatch.setattr(kubelet, "_SHARED_MEMORY_TIMEOUT_SECONDS", 0.02)
     server.answers[METRICS_PATH] = reply
