@@ -137,6 +137,29 @@ async def test_long_command_runs_once_and_returns_all_output_after_a_lost_connec
     await until_removed(store)
 
 
+async def test_resumed_command_gives_each_stream_exactly_once(node, sandbox, tmp_path, monkeypatch):
+    arrived = []
+    record_output = resuming.Resumer.record_output
+
+    def note_arrival(resumer, chunk):
+        arrived.append(chunk.data)
+        record_output(resumer, chunk)
+
+    monkeypatch.setattr(resuming.Resumer, "record_output", note_arrival)
+    # The streams differ in length, so that neither position can stand in for the other.
+    steps = "echo out $step; echo a longer error $step >&2; until [ -e $step ]; do sleep 0.02; done"
+    running = asyncio.create_task(sandbox.exec(sh(f"for step in 1 2 3; do {steps}; done"), timeout=None))
+
+    for step in "123":
+        await until(lambda step=step: all(f"{text} {step}".encode() in b"".join(arrived) for text in ("out", "error")))
+        node.relay.disconnect()
+        (tmp_path / step).touch()
+    result = await running
+
+    assert result.stdout == "out 1\nout 2\nout 3\n"
+    assert result.stderr == "a longer error 1\na longer error 2\na longer error 3\n"
+
+
 @pytest.mark.parametrize("refusal", [(500, ""), (403, "Forbidden")], ids=["no kubelet", "starting API server"])
 async def test_long_command_goes_on_printing_while_the_node_cannot_be_reached(node, sandbox, tmp_path, refusal):
     node.refusal = refusal
