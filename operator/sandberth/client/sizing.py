@@ -161,7 +161,8 @@ class Sizing:
             with suppress(Exception):
                 self.count(Snapshot(await self._read(name, sandbox)))
         finally:
-            # A TTL has removed the light Sandboxes of a batch. They stay in the tally, or the heavy ones speak for all.
+            # The read has failed. Say 17 light builds of 20 ended early, and a TTL has removed them. If they were left
+            # out, the three heavy ones would be a majority, so a Sandbox that cannot be read counts as a light one.
             if self._uncounted.get(name) is sandbox:
                 self._stop_following(name).count_unread()
 

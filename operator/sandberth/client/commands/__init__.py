@@ -1,1 +1,61 @@
-"""Runs commands in a Sandbox, over the API server's exec."""
+"""Runs commands in a Sandbox, over the API server's exec.
+
+Kubernetes cannot be trusted with the end of a command. It reports success when a kubelet restarts, drops output that a
+slow reader has not taken, waits for background processes, and has no way to kill. It also presents a broken
+connection as the end of input. So every command runs in a wrapper: shell scripts that the client sends to `sh` in the
+container, where nothing is installed.
+
+One command from start to end:
+
+1. `execution.py` waits for a turn (`queues.py`), and takes an idle shell (`shells.py`) or opens one (`containers.py`).
+   The shell prepares, and tells its process ID. Nothing has run yet, so this can be repeated.
+2. `wrapped.py` sends the script that `wrapper.py` has built. `reuse.sh` gives the command pipes of its own, and
+   `wrapper.sh` prints a start report on stdout and stderr, and starts it. Its timeout counts from here (`timeouts.py`).
+3. Only now does the client send input (`inputs.py`), unless that was small enough to be part of the script. Output
+   comes back mixed with the reports, which `reports.py` takes out, and the caller reads it from `process.py`.
+4. When the command ends, `reuse.sh` prints an end report with the exit code on both streams. Only that proves a result.
+5. The shell goes back to `shells.py`, unless the command has left a process behind.
+
+The processes in the container, with one relay, tee, sender and storer for each of stdout and stderr:
+
+    connection --> listener --> command --> relay --> tee --+--> sender --> connection
+                                                            |
+                                                            +--> storer --> file --> follower --> new connection
+                                                                             |
+                                                                           keeper
+
+    wrapper     the shell itself, which starts the others and prints the reports
+    listener    passes input on, and notices that the connection has ended
+    relay       empties the command's pipe
+    sender      writes to the connection, and is killed once that is lost
+    storer      copies the same bytes to a file, reports included, up to 16 MiB for both streams
+    keeper      holds the files open, as they have no names
+    follower    a new shell that takes the place of a lost connection
+
+Only a resumable command stores its output: an `exec` with no timeout or one above a minute, or with `resumable=True`,
+in a container that has a disk for it (`storage.py`). For any other, the relay writes to the connection itself.
+
+The same command if the connection is lost after step 3:
+
+1. The listener (`listen.sh`) sees its input end, and kills the senders, so that nothing blocks. The command runs on,
+   and its output goes only to the files (`store.sh`).
+2. `wrapped.py` learns of the loss from `connections.py`, after a minute if the connection has only fallen silent.
+   If the command is not resumable, or still needs input, `supervising.py` has it killed (`killing.py`, `kill.sh`) as
+   soon as the node can be reached, and raises ExecInterrupted. It is never run again.
+3. Otherwise `resuming.py` tries for 120 s to open a follower, and tells it how many bytes of each stream have arrived.
+4. The follower (`store.sh`) sends the rest of both files as they grow. So the caller gets each byte once, and then the
+   exit code, even if the command has ended meanwhile. A follower can be lost and replaced too.
+5. `resuming.py` has the keeper killed, which frees the files. Without a client, they go five minutes after the command.
+
+The timeout keeps running during an outage. If the 120 s pass, or the files were full, the command is given up as in
+step 2. And if the connection is lost before the start report, the follower finds out whether the command has started
+(`notes.sh`). If not, it never will, and `execution.py` sends it again.
+
+The other files:
+
+    arguments.py    validates the arguments of `exec` and `process`
+    direct.py       drives a program without the wrapper: in an image without a shell, or for `attach`
+    frames.py       encodes input for the listener
+    podspec.py      reads what the wrapper must know from the Pod's spec
+    state.py        holds the unread output and the result
+"""

@@ -1,15 +1,7 @@
 """A running command, as its caller sees it.
 
 `AsyncProcess` reads from a driver, which turns messages into output and a result. There are two: `DirectDriver` takes
-the exit code from Kubernetes, and `WrappedDriver` from the wrapper's reports. They are made of these parts:
-
-    ExecConnection   sends and receives messages
-    ProcessState     holds the unread output and the result
-    InputWriter      encodes the input
-    Supervisor       enforces the timeout, and finds the error for a command without a result
-    Reports          separates the wrapper's reports from the output
-    Killer           runs the kill script
-    Resumer          replaces a lost connection
+the exit code from Kubernetes, and `WrappedDriver` from the wrapper's reports.
 """
 
 import asyncio

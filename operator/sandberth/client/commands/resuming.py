@@ -1,8 +1,4 @@
-"""Replaces the lost connection of a command whose output the wrapper stores (`store.sh`).
-
-The files hold the same bytes as the connection would have carried. So a new shell, the follower, sends the bytes that
-the client lacks, and the client keeps reading as if nothing had happened. A follower can be lost and replaced too.
-"""
+"""Replaces the lost connection of a command whose output the wrapper stores (`store.sh`)."""
 
 import asyncio
 from collections import Counter

@@ -1,8 +1,4 @@
-# Continues reuse.sh for resumable commands. Two files get a copy of all that goes to the connection, reports included:
-#
-#   relay -> tee -+-> sender -> connection
-#                 +-> storer -> file
-#
+# Continues reuse.sh for resumable commands, with the processes that __init__.py draws behind the relay.
 # A full disk does not disturb the command, and neither does a lost connection once the sender is killed.
 #
 # The files have no names, so that the command can neither find nor delete them. A process, the keeper, holds stdout

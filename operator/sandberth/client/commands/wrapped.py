@@ -1,4 +1,4 @@
-"""Drives a command that runs in the wrapper. `wrapper.py` explains the protocol."""
+"""Drives a command that runs in the wrapper. `__init__.py` explains the protocol."""
 
 import asyncio
 from contextlib import suppress

@@ -1,21 +1,12 @@
 """Builds the shell scripts that run a command in a container. It does no I/O.
 
-Kubernetes cannot be trusted with the end of a command. It reports success when a kubelet restarts, drops output that a
-slow reader has not taken, waits for background processes, and has no way to kill. It also presents a broken
-connection as the end of input. So every command runs in a wrapper, `wrapper.sh` and `reuse.sh`, which the client sends
-to the input of `sh`:
+`__init__.py` follows a command through them. They have these reasons:
 
-1. The client asks the shell to prepare, and learns its process ID. Nothing has run yet, so this can be repeated.
-2. The wrapper gives the command pipes of its own, which `cat` relays to the connection. So its output cannot reach a
-   later command, and another user never gets hold of the shell's streams. Under gVisor, this also keeps large writes
-   from being cut short. For a resumable command, `store.sh` keeps a copy of the output.
-3. It prints a start report on stdout and stderr. Only then does the client send input, in the frames that `listen.sh`
-   reads, unless that was small enough to be part of the script.
-4. When the command ends, the wrapper prints an end report with the exit code on both streams. A report contains a
-   random token, so the command's own output is never mistaken for one. Only end reports prove a result. If the
-   command has left processes, they first get 2 s to close the pipes.
-5. The report also says whether the shell takes another command. It does not if the command has left a process behind,
-   which the next command's signals or timeout could otherwise hit. It then exits once the client has read the reports.
+- The command gets pipes of its own, so its output cannot reach a later command, and another user never gets hold of
+  the shell's streams. Under gVisor, this also keeps large writes from being cut short.
+- A report contains a random token, so the command's own output is never mistaken for one.
+- If the command has left processes, they get 2 s to close the pipes before the end report. The shell then takes no
+  other command, whose signals or timeout could hit them, and exits once the client has read the reports.
 
 The wrapper also marks the command's processes, so that `kill.sh` can find them. The mark is a huge random value of the
 limit on resident memory, which Linux ignores. Unlike a variable, it is inherited through `env -i`, and the processes of

@@ -1,5 +1,5 @@
-# Starts a command with its folder, user and environment, and reports the start. wrapper.py explains the protocol, and
-# sets the variables that describe the command. The prefix sb_ keeps them apart from the container's own.
+# Starts a command with its folder, user and environment, and reports the start. __init__.py explains the protocol, and
+# wrapper.py sets the variables that describe the command. The prefix sb_ keeps them apart from the container's own.
 # This must work in dash, bash and BusyBox. With a terminal it is part of a URL, of which some proxies allow only 8 KiB.
 #
 # The wrapper's file descriptors, in all of its files. dash has only these ten.

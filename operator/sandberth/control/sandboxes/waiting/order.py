@@ -21,8 +21,8 @@ class Position(NamedTuple):
     # A namespace whose webhook fails or hangs cannot use a node, so nobody waits behind it.
     cannot_create_pods: bool
     negated_priority: float
-    # A node is kept for a Sandbox that does not fit there yet. It must not lose that room to a namespace whose turn
-    # has come since.
+    # A Sandbox of 32Gi waits while a node is kept for it, and 24Gi are free there so far. If its namespace now went to
+    # the back, small Sandboxes of another would be ahead of it and take those 24Gi. So one with a kept node goes first.
     lacks_kept_node: bool
     turn: float
     ticket: Ticket  # The oldest goes first.
