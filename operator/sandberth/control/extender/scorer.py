@@ -25,6 +25,7 @@ from sandberth.core.placement.plainpods import without_failing_nodes
 from sandberth.core.placement.request import Offer
 from sandberth.core.placement.request import Request as PlacementRequest
 from sandberth.core.resources import Resources
+from sandberth.core.usage.profiles import DEFAULT_PLAIN_MEMORY_BYTES
 from sandberth.kube.names import DEFAULT_SCHEDULER
 from sandberth.kube.podbuilding.template import preferences
 from sandberth.kube.resources.constraints import constraints_of
@@ -34,7 +35,7 @@ from sandberth.kube.resources.podrequests import is_memory_unlimited, nominal_of
 from sandberth.kube.resources.pods import PodFacts
 
 # kube-scheduler's own scoring assumes this size for a Pod without requests.
-DEFAULT_SIZE = Resources(MIN_SCORED_CPU, 200 * 2**20)
+DEFAULT_SIZE = Resources(MIN_SCORED_CPU, DEFAULT_PLAIN_MEMORY_BYTES)
 # The small bonus that the extender gives its recommended node if the Pod has scheduling preferences of its own. In
 # kube-scheduler the highest score wins, and a larger bonus could outweigh a soft topology spread or a weak node
 # preference.

@@ -11,6 +11,8 @@ from sandberth.core.nodes.facts import Allocatable
 from sandberth.core.nodes.report import Report
 from sandberth.core.resources import Requests, Resources
 
+DEFAULT_PLAIN_MEMORY_BYTES = 200 * 2**20  # The size of a plain Pod that requests less, unless it is annotated.
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Resource:

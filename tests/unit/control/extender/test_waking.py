@@ -138,3 +138,26 @@ def test_record_of_a_waiter_says_what_it_is_expected_to_use_and_which_node_is_cl
         "it is expected to use about 4Gi (learned from 2 similar Pods); "
         "b has a ceiling of 51.2Gi, and its Pods are expected to use 55Gi"
     )
+
+
+@pytest.mark.parametrize(
+    ("requested", "annotated", "used_gib", "estimate"),
+    [
+        ("2Gi", "18Gi", 12, "18Gi (its annotation sandberth.dev/nominal-memory)"),
+        ("2Gi", "24Gi", 12, "24Gi (its annotation sandberth.dev/nominal-memory)"),
+        ("2Gi", "8Gi", 12, "12Gi (learned from 2 similar Pods)"),
+        ("1Mi", None, 0.1, "200Mi (learned from 2 similar Pods)"),
+    ],
+    ids=["above its usage", "at its limit", "below its usage", "the default size"],
+)
+def test_record_names_the_annotation_if_the_expected_memory_comes_from_it(requested, annotated, used_gib, estimate):
+    annotations = {"sandberth.dev/nominal-memory": annotated} if annotated else {}
+    spec = sized({"memory": requested}, {"memory": "24Gi"}) | {"annotations": annotations}
+    cluster = FilteredCluster()
+    cluster.teach(used_gib, **spec)
+    cluster.report(60, 55)
+    cluster.start("pod", **spec)
+
+    content = wait_record(cluster.waiters.get("pod"), cluster.state.fleet, cluster.scorer.parameters, cluster.now_s)
+
+    assert estimate in json.loads(content)["ceilings"]["MemoryCeiling"]["lacking"]
