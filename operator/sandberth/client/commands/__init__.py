@@ -28,28 +28,29 @@ The processes in the container, with one relay, tee, sender and storer for each 
     listener    passes input on, and notices that the connection has ended
     relay       empties the command's pipe
     sender      writes to the connection, and is killed once that is lost
-    storer      copies the same bytes to a file, reports included, up to 16 MiB for both streams
+    storer      copies the same bytes to a file, reports included, up to 16 MiB in all
     keeper      holds the files open, as they have no names
     follower    a new shell that takes the place of a lost connection
 
 Only a resumable command stores its output: an `exec` with no timeout or one above a minute, or with `resumable=True`,
 in a container that has a disk for it (`storage.py`). For any other, the relay writes to the connection itself.
 
-The same command if the connection is lost after step 3:
+A resumable command whose connection is lost after step 3:
 
-1. The listener (`listen.sh`) sees its input end, and kills the senders, so that nothing blocks. The command runs on,
-   and its output goes only to the files (`store.sh`).
-2. `wrapped.py` learns of the loss from `connections.py`, after a minute if the connection has only fallen silent.
-   If the command is not resumable, or still needs input, `supervising.py` has it killed (`killing.py`, `kill.sh`) as
-   soon as the node can be reached, and raises ExecInterrupted. It is never run again.
-3. Otherwise `resuming.py` tries for 120 s to open a follower, and tells it how many bytes of each stream have arrived.
+1. The listener (`listen.sh`) sees its input end, and kills the senders. The command runs on, and its output goes only
+   to the files (`store.sh`). If the connection has merely fallen silent, it may block until a follower kills them.
+2. `wrapped.py` learns of the loss from `connections.py`, which waits a minute for a silent connection.
+3. `resuming.py` tries for 120 s to open a follower, and tells it how many bytes of each stream have arrived.
 4. The follower (`store.sh`) sends the rest of both files as they grow. So the caller gets each byte once, and then the
    exit code, even if the command has ended meanwhile. A follower can be lost and replaced too.
-5. `resuming.py` has the keeper killed, which frees the files. Without a client, they go five minutes after the command.
+5. `resuming.py` has the keeper killed, which frees the files. Without a client, they go five minutes after its end.
 
-The timeout keeps running during an outage. If the 120 s pass, or the files were full, the command is given up as in
-step 2. And if the connection is lost before the start report, the follower finds out whether the command has started
-(`notes.sh`). If not, it never will, and `execution.py` sends it again.
+The client gives a command up if it is not resumable, if it still needs input, if the 120 s pass, or if the files were
+full. `supervising.py` then tries to kill it (`killing.py`, `kill.sh`), and raises ExecInterrupted with the output so
+far. It is never run again. The timeout keeps running during an outage, but a command that ended in time has its result.
+
+If the connection is lost before the start report, the follower finds out whether the command has started (`notes.sh`).
+If not, it never will, and `execution.py` sends it again.
 
 The other files:
 
