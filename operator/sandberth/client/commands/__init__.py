@@ -5,7 +5,7 @@ slow reader has not taken, waits for background processes, and has no way to kil
 connection as the end of input. So every command runs in a wrapper: shell scripts that the client sends to `sh` in the
 container, where nothing is installed.
 
-One command from start to end:
+One `exec` from start to end:
 
 1. `execution.py` waits for a turn (`queues.py`), and takes an idle shell (`shells.py`) or opens one (`containers.py`).
    The shell prepares, and tells its process ID. Nothing has run yet, so this can be repeated.
@@ -43,14 +43,16 @@ A resumable command whose connection is lost after step 3:
 3. `resuming.py` tries for 120 s to open a follower, and tells it how many bytes of each stream have arrived.
 4. The follower (`store.sh`) sends the rest of both files as they grow. So the caller gets each byte once, and then the
    exit code, even if the command has ended meanwhile. A follower can be lost and replaced too.
-5. `resuming.py` has the keeper killed, which frees the files. Without a client, they go five minutes after its end.
+5. `resuming.py` has the keeper killed, which frees the files. Otherwise it exits five minutes after both the command
+   and its connection have ended.
 
-The client gives a command up if it is not resumable, if it still needs input, if the 120 s pass, or if the files were
-full. `supervising.py` then tries to kill it (`killing.py`, `kill.sh`), and raises ExecInterrupted with the output so
-far. It is never run again. The timeout keeps running during an outage, but a command that ended in time has its result.
+The client gives a command up if it is not resumable, if it still needs input, if the files were full, or after 120 s
+without progress. `supervising.py` then tries to kill it (`killing.py`, `kill.sh`), and raises ExecInterrupted with the
+output so far. It is never run again. The timeout keeps running during an outage, but a command that ended in time has
+its result.
 
-If the connection is lost before the start report, the follower finds out whether the command has started (`notes.sh`).
-If not, it never will, and `execution.py` sends it again.
+If a resumable command loses its connection before the start report, the follower finds out whether it has started
+(`notes.sh`). If not, it never will, and `execution.py` sends it again, up to four times.
 
 The other files:
 
