@@ -36,7 +36,7 @@ class Tally:
         self._records: Counter[int] = Counter()
         self._without_record = 0
         self._running = 0
-        self._advised_bytes: int | None = None
+        self._has_had_majority = False
         self._wording: _Wording | None = None
         self._pool: str | None = None
 
@@ -56,44 +56,46 @@ class Tally:
             self._wording = _Wording(status.resources.memory, _limit_bytes(spec), remedy or usual_remedy)
         else:
             self._without_record += 1
-        self._update_advice()
+        self._note_majority()
         self._warn_if_due()
 
     def count_unread(self) -> None:
         """Count a Sandbox that could not be read as one that has held no more than it reserves."""
         self._running -= 1
         self._without_record += 1
-        if self._without_record >= self._records.total():  # Many that a TTL has removed can end a majority.
-            self._advised_bytes = None
         self._warn_if_due()
 
     def leave_out_failed(self) -> None:
         """Forget a Sandbox whose run has failed. Without it, the others may be a majority."""
         self._running -= 1
-        self._update_advice()
+        self._note_majority()
         self._warn_if_due()
 
     def leave_out(self) -> None:
-        """Forget a Sandbox, but keep the advice. If Ctrl-C ends 17 of 20, three heavy ones are still not most."""
+        """Forget a Sandbox without making a warning due. If Ctrl-C ends 17 of 20, three heavy ones are not most."""
         self._running -= 1
         self._warn_if_due()
 
-    def _update_advice(self) -> None:
+    def _note_majority(self) -> None:
         # Those that still run count as light. Otherwise three heavy ones that end first would speak for a hundred.
         others = self._without_record + self._running
-        self._advised_bytes = advised_memory_bytes(self._records, without_record=others)
+        if advised_memory_bytes(self._records, without_record=others) is not None:
+            self._has_had_majority = True
 
     def _warn_if_due(self) -> None:
         wording = self._wording
-        if self.has_warned or wording is None or self._advised_bytes is None:
+        if self.has_warned or wording is None or not self._has_had_majority:
             return
         # Heavy builds take longer, so the median of those that end first is too low.
         with_record = self._records.total()
         if self._running and with_record < _ENOUGH_RECORDS:
             return
+        advised_bytes = advised_memory_bytes(self._records, without_record=self._without_record)
+        if advised_bytes is None:  # Those that have ended since were light.
+            return
 
         self.has_warned = True
-        advised_bytes = min(self._advised_bytes, wording.limit_bytes)  # Rounding up may have passed the limit.
+        advised_bytes = min(advised_bytes, wording.limit_bytes)  # Rounding up may have passed the limit.
         fix = wording.remedy(advised_bytes)
         if self._pool:
             fix += f", and reserve the same in SandboxPool {self._pool}"

@@ -144,6 +144,18 @@ async def test_warning_that_waits_is_dropped_if_later_sandboxes_end_its_majority
     assert not caplog.messages
 
 
+async def test_warning_that_waits_survives_a_batch_that_starts_and_is_cut_short(client, server, caplog):
+    await client.create(**BUILD)
+    await run_batch(client, server, ["2Gi"] * 3)
+    for _ in range(20):
+        await client.create(**BUILD)
+    await run_batch(client, server, ["2Gi"])
+
+    await client.close()
+
+    assert caplog.messages == [advice("2Gi", counts="4 of 4")]
+
+
 async def test_three_heavy_builds_of_an_interrupted_batch_are_not_most(server, caplog):
     async def build(sandbox, item):
         if item >= 3:
