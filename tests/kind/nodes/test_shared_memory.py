@@ -14,11 +14,11 @@ PROGRAM = """
 import signal, sys
 signal.signal(15, lambda *_: sys.exit())
 held = b"x" * (50 * 2**20)
-with open("/work/file", "wb") as file:
+with open("/data/file", "wb") as file:
     for _ in range(300):
         file.write(b"x" * 2**20)
 for _ in range(2):
-    with open("/work/file", "rb", buffering=0) as file:
+    with open("/data/file", "rb", buffering=0) as file:
         while file.read(2**20):
             pass
 print("ready", flush=True)
@@ -32,11 +32,11 @@ def a_writer(name, node, volume, **pod_fields):
         "image": IMAGE,
         "command": ["python3", "-c", PROGRAM],
         "resources": {"requests": {"cpu": "10m", "memory": "64Mi"}, "limits": {"memory": "1Gi"}},
-        "volumeMounts": [{"name": "work", "mountPath": "/work"}],
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}],
     }
     pod = {
         "nodeSelector": {"kubernetes.io/hostname": node},
-        "volumes": [{"name": "work", "emptyDir": volume}],
+        "volumes": [{"name": "data", "emptyDir": volume}],
     }
     return a_templated_sandbox(name, container, fields=pod | pod_fields)
 
