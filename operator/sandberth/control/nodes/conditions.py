@@ -105,7 +105,7 @@ def problem_of(node: Node, now_s: float) -> NodeProblem | None:
     if not node.facts.ready:
         return None  # Empty nodes are like that whenever they join or leave.
     if node.health.is_failing:
-        # The cause is left out, because one that an older operator has stored may quote a Sandbox's command.
+        # The cause is left out, because one that 0.8.0 or earlier has stored may quote a Sandbox's command.
         message = "Pods that start elsewhere fail here (StartsFailing); its NodeCapacity names the last one"
         return NodeProblem(SchedulableReason.STARTS_FAILING, f"{subject}: {message}")
     _, freshness = fresh_reason(node.account, now_s)

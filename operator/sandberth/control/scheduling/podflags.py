@@ -1,7 +1,7 @@
 """Finds the unbound and warm Pods that today's flags would make different.
 
 A Pod's annotations name the flags that it was built with. Its spec alone would not do, because admission may have
-changed that. A Pod without them comes from an earlier release, and stays.
+changed that. A stored Pod from 0.7.0 or earlier lacks them, and stays.
 """
 
 from sandberth.control.cache.cluster import State

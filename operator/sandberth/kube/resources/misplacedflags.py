@@ -15,8 +15,8 @@ from sandberth.kube import names
 RIGHT_PLACE = f"set flags under data in the ConfigMap {names.FLAGS_CONFIGMAP}"
 _OPERATOR_MANAGER = "sandberth"  # The API server takes this name from the User-Agent.
 _HELP_ANNOTATIONS = (f"{names.PREFIX}how-to-set", f"{names.PREFIX}keys")
-_RELEASED_EXAMPLE = 'best-of-k-sample-size: "5"'  # The manifests before 0.7.0 have this line in their help.
-_HELP_WITH_DEFAULTS = "What may stand under data"  # The first releases list each key with its default.
+_RELEASED_EXAMPLE = 'best-of-k-sample-size: "5"'  # A stored ConfigMap from before 0.7.0 has this line in its help.
+_HELP_WITH_DEFAULTS = "What may stand under data"  # Those of the first releases list each key with its default.
 _KEY_WITH_VALUE = re.compile(r"(?P<key>[a-z0-9-]+)[\s:=]+[^\s#]")
 _OWN_CONFIGMAPS = (names.FLAGS_CONFIGMAP, names.INSTALLED_FLAGS_CONFIGMAP, names.FLAGS_STATUS_CONFIGMAP)
 _MAX_EDITS = 20  # They must fit into an annotation.

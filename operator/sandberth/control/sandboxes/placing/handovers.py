@@ -3,7 +3,7 @@
 A claim has these writes, which are safe to interrupt and to repeat:
 
 1. The status names the Pod, with the phase Running and Ready False (`claims.py`). That write needs the Sandbox's
-   current version, so only one leader can succeed. Released leaders recognise a claim by that phase.
+   current version, so only one leader can succeed. A new leader recognises a claim by that phase.
 2. A patch hands the Pod over. It needs the Pod's current version, so only one Sandbox gets it. The program may now run.
 3. The status follows the Pod as after a cold start, and so says Ready.
 4. With `start: OnClaim` a second patch follows, because a kubelet sometimes misses the first.
@@ -19,8 +19,8 @@ Before write 1, a new leader knows of no claim and decides anew. Afterwards the 
     is gone, and provably ended while it was warm         withdraw (`cache/unclaimedends.py`)
     is gone otherwise                                     the program may have run, so the Pod is lost
 
-A withdrawn attempt is followed by another, even with `recovery: Never`. Earlier releases say Ready in write 1, so
-somebody may have used that Pod. If it is orphaned or gone, it therefore counts as lost.
+A withdrawn attempt is followed by another, even with `recovery: Never`. A claim that 0.8.0 or earlier has stored says
+Ready after write 1, so somebody may have used that Pod. If it is orphaned or gone, it therefore counts as lost.
 """
 
 from dataclasses import dataclass
