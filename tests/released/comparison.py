@@ -5,19 +5,9 @@ may be added. Inputs may accept more values but never fewer, and outputs must ke
 """
 
 import json
-from typing import NamedTuple
 
 # WIDER maps each type to the types that accept all of its values.
 WIDER = {"integer": {"number", "text"}, "number": {"text"}, "path": {"text"}}
-# A person must review changes to these schema keywords, because a program cannot tell whether they are compatible.
-JUDGED_BY_PEOPLE = {"default", "format", "pattern", "rules"}
-
-
-class Break(NamedTuple):
-    """One breaking change. If `may_be_corrected` is set, it can be accepted by listing it as an intended correction."""
-
-    text: str
-    may_be_corrected: bool
 
 
 def breaks(released, now):
@@ -25,14 +15,13 @@ def breaks(released, now):
     found = []
     for line, facts in released.items():
         if line not in now:
-            found.append(Break(f"{line} is gone", may_be_corrected=False))
+            found.append(f"{line} is gone")
             continue
         for fact in dict.fromkeys([*facts, *now[line]]):
             before = facts.get(fact)
             after = now[line].get(fact)
             if not RULES.get(fact, _is_kept)(before, after):
-                text = f"{line}: {fact} was {json.dumps(before)}, is {json.dumps(after)}"
-                found.append(Break(text, may_be_corrected=fact in JUDGED_BY_PEOPLE))
+                found.append(f"{line}: {fact} was {json.dumps(before)}, is {json.dumps(after)}")
     return found
 
 

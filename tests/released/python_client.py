@@ -59,12 +59,10 @@ def adapter_lines():
         (adapter,) = (each for each in module.body if isinstance(each, ast.ClassDef) and each.name == name)
         line = f"python sandberth.{file.removesuffix('.py').replace('/', '.')}.{name}"
         yield line, {"bases": list(map(ast.unparse, adapter.bases))}
-        # The last definition of a name wins, which drops overloads.
-        methods = {each.name: each for each in adapter.body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)}
-        for method in methods.values():
-            # Only Inspect creates its environments, so their constructor is not public.
-            if not method.name.startswith("_") or (name, method.name) == ("SandberthBackend", "__init__"):
-                yield from _parsed_lines(f"{line}.{method.name}", method.args)
+        # The frameworks define the methods, and create their environments. Users call only the backend's constructor.
+        if name == "SandberthBackend":
+            (constructor,) = (each for each in adapter.body if getattr(each, "name", "") == "__init__")
+            yield from _parsed_lines(f"{line}.__init__", constructor.args)
 
 
 def _parsed_lines(line, arguments):

@@ -1,31 +1,51 @@
-"""Tests that every released interface still exists and accepts at least the input that it accepted before."""
+"""Tests that what the last release's manual shows still works, or that the changelog has its upgrade step."""
 
 import pytest
 
+from tests.released import release
 from tests.released.comparison import breaks
-from tests.released.surface import metric_lines, recorded, surface
+from tests.released.manual import shown_by_manual
+from tests.released.surface import PRODUCT, metric_lines, recorded, surface
 from tests.support.exposition import documented
 
-# CORRECTIONS maps each intended change to a released interface, as the compatibility test prints it, to its reason.
-# An entry is allowed only for a changed default, or for a change that the test cannot classify as safe or breaking.
-CORRECTIONS = {}
+
+def test_this_version_breaks_exactly_what_is_listed_as_deliberate():
+    found = breaks(recorded(), surface())
+
+    assert sorted(found) == sorted(release.BREAKS), "undo the break, or enter it in tests/released/release.py"
 
 
-@pytest.fixture(scope="module")
-def found():
-    return breaks(recorded(), surface())
+def test_changelog_has_the_step_for_each_deliberate_break():
+    changelog = (PRODUCT / "CHANGELOG.md").read_text()
+    since_release = changelog[: changelog.index(f"\n## {release.VERSION}\n")]
 
-
-def test_current_public_api_is_backward_compatible_with_the_released_versions(found):
-    assert [each.text for each in found if not (each.may_be_corrected and each.text in CORRECTIONS)] == []
+    assert [text for text, step in release.BREAKS.items() if not step or step not in since_release] == []
 
 
 def test_backward_compatibility_check_covers_every_documented_metric():
     assert documented().keys() <= {line.split()[1] for line, _ in metric_lines()}
 
 
-def test_list_of_accepted_api_changes_has_no_stale_entries(found):
-    assert CORRECTIONS.keys() <= {each.text for each in found if each.may_be_corrected}
+def test_record_has_only_the_names_that_a_page_for_users_shows_as_code(tmp_path):
+    (tmp_path / "README.md").write_text("A conflict. `sandbox.exec(cwd=)` and `nodeName`\n\n    HOME=/ sandberth\n")
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs/architecture.md").write_text("`sandberth.dev/claimed-at`")
+    shown = [
+        "python Sandbox.exec(cwd)",
+        "python Status.node_name",
+        "python Client.__enter__",
+        "environment HOME",
+        "cli",
+    ]
+    hidden = [
+        "python ApiError.conflict",
+        "python Sandbox.exec(raw)",
+        "python Sandbox.internal(cwd)",
+        "name sandberth.dev/claimed-at",
+        "environment GOGC",
+    ]
+
+    assert list(shown_by_manual(dict.fromkeys(shown + hidden), tmp_path)) == shown
 
 
 @pytest.mark.parametrize(
@@ -78,5 +98,5 @@ def test_compatibility_check_reports_no_breaking_change_if_an_api_accepts_more_i
     assert breaks({"line": before}, {"line": after, "new line": {"required": ["all"]}}) == []
 
 
-def test_removal_of_a_released_api_cannot_be_listed_as_an_accepted_change():
-    assert [(each.text, each.may_be_corrected) for each in breaks({"line": {}}, {})] == [("line is gone", False)]
+def test_compatibility_check_reports_a_removal():
+    assert breaks({"line": {}}, {}) == ["line is gone"]
