@@ -8,13 +8,17 @@ import pytest
 from sandberth.kube import names
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.conftest import ROOT, Kubectl
+from tests.integration.support.applying import refusal
+from tests.integration.support.cli import run_command
 from tests.integration.support.harness import Object, Objects, OperatorProgram, operator_program, wait_for
+from tests.integration.support.pools import Pool
 from tests.integration.support.sandboxes import Sandboxes
 
 pytestmark = pytest.mark.integration
 
 ACCOUNT = "locked-out"
 DEFINITION = str(ROOT / "crds/sandboxes.sandberth.dev.yaml")
+POOL_DEFINITION = str(ROOT / "crds/sandboxpools.sandberth.dev.yaml")
 
 # This script runs the operator with a resync every second instead of every minute.
 FAST_RESYNC = """
@@ -72,6 +76,13 @@ def not_ready(program: OperatorProgram, text: str) -> str:
     """Return the body of /readyz if the probe fails and contains this text, and "" otherwise."""
     code, answer = program.ask("readyz")
     return answer if code == 503 and text in answer else ""
+
+
+def install(kubectl, definition):
+    kubectl("apply", "-f", definition)
+    # kubectl fails at once if a new CRD has no conditions yet.
+    wait = ("wait", "--for=condition=Established", "--timeout=30s", "-f", definition)
+    wait_for(lambda: kubectl(*wait, check=False).returncode == 0, what="the CRD is established")
 
 
 def test_standby_that_loses_access_to_the_lease_is_not_ready_and_says_why(
@@ -140,12 +151,55 @@ def test_operator_is_not_ready_while_the_sandbox_crd_is_deleted_and_recovers_whe
         )
         assert operator.probe("livez") == 200, "a restart would not help"
     finally:
-        kubectl("apply", "-f", DEFINITION)
-        # kubectl fails at once if a new CRD has no conditions yet.
-        wait = ("wait", "--for=condition=Established", "--timeout=30s", "-f", DEFINITION)
-        wait_for(lambda: kubectl(*wait, check=False).returncode == 0, what="the CRD is established")
+        install(kubectl, DEFINITION)
     operator.wait_ready()
 
     sandboxes.apply("after")
     sandboxes.has_phase("Running", "after")
     assert operator.process is process
+
+
+def test_operator_and_doctor_name_the_missing_crd_of_pools_and_pools_work_when_it_returns(
+    cluster, operator, objects, namespace, kubectl
+):
+    sandboxes = Sandboxes(objects, namespace)
+    sandboxes.apply("before")
+    sandboxes.has_phase("Running", "before")
+    pod = sandboxes.pod("before")
+
+    try:
+        kubectl("delete", "-f", POOL_DEFINITION)
+        wait_for(lambda: not_ready(operator, "sandboxpools is not served"), 60, "/readyz names the missing CRD")
+        assert operator.has_logged("sandboxpools is not served: are the CRDs installed?")
+        assert "sandboxpools.sandberth.dev is not installed" in run_command(cluster.kubeconfig, "doctor").stdout
+    finally:
+        install(kubectl, POOL_DEFINITION)
+    operator.wait_ready()
+
+    Pool(objects, namespace).full()
+    assert sandboxes.pod("before") == pod
+
+
+def test_closed_sandbox_waits_while_the_operator_may_not_list_namespaces_and_starts_closed_afterwards(
+    cluster, operator, objects, namespace
+):
+    sandboxes = Sandboxes(objects, namespace)
+    rules = objects.get("ClusterRole", names.OPERATOR_SERVICE_ACCOUNT)["rules"]
+    fewer = [rule | {"verbs": ["get", "watch"]} if rule["resources"] == ["namespaces"] else rule for rule in rules]
+    as_operator = objects.impersonating(f"system:serviceaccount:{names.NAMESPACE}:{names.OPERATOR_SERVICE_ACCOUNT}")
+    operator.stop()
+
+    try:
+        objects.patch("ClusterRole", names.OPERATOR_SERVICE_ACCOUNT, {"rules": fewer})
+        wait_for(lambda: refusal(lambda: as_operator.list("Namespace")), what="the permission is gone")
+        sandboxes.apply(network="Isolated")
+        operator.start()
+        wait_for(lambda: operator.has_logged('cannot list resource "namespaces"'), 60, "the log names it")
+        assert "may not list namespaces" in run_command(cluster.kubeconfig, "doctor").stdout
+        assert sandboxes.pod() is None
+    finally:
+        objects.patch("ClusterRole", names.OPERATOR_SERVICE_ACCOUNT, {"rules": rules})
+    operator.wait_ready()
+
+    sandboxes.has_phase("Running")
+    assert sandboxes.pod()["metadata"]["labels"][names.NETWORK_LABEL] == "Isolated"

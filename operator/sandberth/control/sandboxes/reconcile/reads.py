@@ -62,7 +62,7 @@ class Reader:
                 return False
         # A namespace that is not cached yet may demand a stricter network than the Sandbox asks for.
         is_cached = state.networks.namespaces.by_name("", namespace) is not None  # A Namespace has no namespace.
-        if not is_cached:
+        if not is_cached and not state.networks.why_unreadable():
             await state.read_namespace(namespace)
         return True
 
