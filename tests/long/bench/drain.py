@@ -13,6 +13,7 @@ from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.paths import pod_path
 from sandberth.kube.api.store import Store
 from sandberth.kube.resources.poddecoding import decode_pod
+from sandberth.lab.bench.apirequests import WRITES, request_counts
 from sandberth.lab.bench.processes import cpu_seconds
 from sandberth.lab.burst import resources
 from sandberth.lab.burst.tasks import for_each, in_background
@@ -76,15 +77,27 @@ class Drain:
         async with in_background(informer.run()), in_background(self._end_jobs()):
             await asyncio.sleep(WARM_UP_SECONDS)
             self._overtaken.clear()
+            writes_before = await self._count_writes()
             cpu_before = cpu_seconds({title: pid})[title]
             shares = []
             for _ in range(round(SECONDS / SAMPLE_SECONDS)):
                 await asyncio.sleep(SAMPLE_SECONDS)
                 shares.append(len(self._running) / SLOTS)
             cpu = cpu_seconds({title: pid})[title] - cpu_before
+            writes = await self._count_writes() - writes_before
         starts = len(self._overtaken)
-        each = f"takes {1000 * cpu / starts:.0f} ms of CPU and overtakes {mean(self._overtaken):.1f} older ones"
+        cost = f"{1000 * cpu / starts:.0f} ms of CPU and {writes / starts:.1f} writes"
+        each = f"takes {cost}, and overtakes {mean(self._overtaken):.1f} older ones"
         print(f"{title:<36}{100 * mean(shares):.1f} % full; each of {starts} starts {each}", flush=True)
+
+    async def _count_writes(self):
+        """Return the API server's count of writes to Pods and Sandboxes. It includes those of the kubelets."""
+        counts = request_counts((await self._client.send("GET", "/metrics")).decode())
+        return sum(
+            number
+            for (verb, resource), number in counts.items()
+            if verb in WRITES and resource.startswith(("pods", "sandboxes"))
+        )
 
     def _observe(self, _old, pod):
         if pod is None or not pod.bound:
