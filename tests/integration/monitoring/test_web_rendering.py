@@ -8,7 +8,14 @@ from playwright.sync_api import Browser, expect
 
 from tests.integration.support.browser import DESKTOP, PHONE, chromium, visit
 from tests.integration.support.harness import wait_for
-from tests.integration.support.snapshot_server import SnapshotServer, a_placement, a_row, a_snapshot, snapshot_server
+from tests.integration.support.snapshot_server import (
+    SnapshotServer,
+    a_placement,
+    a_pool,
+    a_row,
+    a_snapshot,
+    snapshot_server,
+)
 
 pytestmark = pytest.mark.integration
 
@@ -64,7 +71,8 @@ def test_dashboard_renders_markup_and_scripts_in_its_data_as_plain_text(
     moment["stale"] = {"count": 1, "names": [text]}
     moment["view"] = text
     moment["flags"] = [{"key": text, "value": text, "default": text, "meaning": text}]
-    moment["ignoredFlags"] = [text]
+    moment["problems"] = [text]
+    moment["outage"] = {"cause": text, "ageSeconds": 5}
     candidates = [[text, 0.1, text, 1, 3]]
     moment["placements"] = [
         a_placement(2, namespace=text, name=text, node=text, message=text, view=text, candidates=candidates),
@@ -73,7 +81,7 @@ def test_dashboard_renders_markup_and_scripts_in_its_data_as_plain_text(
     server.show(moment)
 
     with visit(browser, server.url) as visitor:
-        visitor.is_live()
+        expect(visitor.page.locator("#outage")).to_contain_text(text)
         for summary in visitor.page.locator("#entries summary").all():
             summary.click()
 
@@ -82,7 +90,7 @@ def test_dashboard_renders_markup_and_scripts_in_its_data_as_plain_text(
             shown = visitor.page.locator("body").inner_text()
             # The injected markup must appear as plain text in the nodes, the leader, decisions, candidates and flags.
             assert shown.count(text) >= 12
-            assert text in visitor.page.locator("#ignored-flags:visible").inner_text()
+            assert text in visitor.page.locator("#problems:visible").inner_text()
             assert visitor.page.evaluate("window.pwned") is None
             assert visitor.page.locator("img, script[src], iframe, a[href^=javascript]").count() == 0
             assert visitor.page.locator("script").count() == 1
@@ -367,8 +375,7 @@ def test_dashboard_closes_its_event_stream_while_the_tab_is_hidden(browser: Brow
 
 
 def test_dashboard_shows_pools_and_warm_pods_only_while_pools_exist(browser: Browser, server: SnapshotServer) -> None:
-    counts = {"desired": 9, "ready": 2, "starting": 1, "used": 4, "hits": 1200, "misses": 6}
-    pool = {"namespace": "team", "name": MARKUP, "reason": "GivingWay", **counts}
+    pool = a_pool(MARKUP, reason="GivingWay", hasProblem=True)
     server.show(a_snapshot(a_row("node-1", warm=3, warm_cpu=1500), pools=[pool]))
 
     with visit(browser, server.url, viewport=PHONE) as visitor:
@@ -402,14 +409,13 @@ CLIPPED = """() => {
     canvas.font = getComputedStyle(option.parentElement).font;
     return canvas.measureText(option.text).width + arrowWidth > option.parentElement.clientWidth;
   });
-  const boxes = [...document.querySelectorAll("section, dl, dd, .scrolls")].filter(e => e.scrollWidth > e.clientWidth);
+  const boxes = [...document.querySelectorAll("section, dl, dd")].filter(e => e.scrollWidth > e.clientWidth);
   return [...options, ...boxes].map(e => e.textContent.slice(0, 50));
 }"""
 
 
 def test_phone_shows_the_mode_and_the_problems_and_clips_nothing(browser, server):
-    counts = {"desired": 9, "ready": 2, "starting": 1, "used": 4, "hits": 1200, "misses": 6}
-    pool = {"namespace": "team", "name": "agents", "reason": "GivingWay", **counts}
+    pool = a_pool("agents", reason="GivingWay", hasProblem=True)
     server.show(a_busy_moment() | {"problems": [MARKUP, "w" * 100], "pools": [pool]})
 
     with visit(browser, server.url, viewport={"width": 390, "height": 1500}, is_mobile=True) as visitor:
@@ -420,3 +426,91 @@ def test_phone_shows_the_mode_and_the_problems_and_clips_nothing(browser, server
         expect(visitor.page.locator("#problems li").first).to_have_text(MARKUP)
         assert visitor.page.evaluate(CLIPPED) == []
         assert visitor.poor_contrast() == []
+
+
+def test_notice_of_a_failed_first_connection_goes_when_the_next_succeeds(browser, server):
+    with visit(browser, server.url) as visitor:
+        page = visitor.page
+        page.route("**/events", lambda route: route.abort())
+        page.reload()
+        expect(page.locator("#notice")).to_contain_text("The operator does not answer")
+
+        page.unroute("**/events")
+
+        visitor.is_live()
+        expect(page.locator("#notice")).to_be_hidden()
+
+
+def test_figures_do_not_round_a_small_sandbox_away_or_deny_those_on_cordoned_nodes(browser, server):
+    row = a_row("node-1", confirmed=250, unconfirmed=0, in_progress=0, cpu=192_000, schedulable="Cordoned")
+    moment = a_snapshot(row)
+    moment["spread"] |= {"cv": None, "maxOverMean": None}
+    server.show(moment)
+
+    with visit(browser, server.url) as visitor:
+        visitor.shows_figure("held", "0.25")
+        visitor.shows_figure("limit", "< 0.1 % of 768")
+        visitor.shows_figure("peak", "no open node is in use")
+        expect(visitor.row("node-1")).to_contain_text("0.25 / 768")
+
+
+def test_failing_pool_comes_first_and_a_shortened_list_says_so(browser, server):
+    pools = [a_pool(f"good-{number}") for number in range(6)]
+    pools.append(a_pool("typo", reason="PodsFailing", hasProblem=True))
+    server.show(a_snapshot(a_row("node-1"), pools=pools))
+
+    with visit(browser, server.url) as visitor:
+        rows = visitor.page.locator("#pool-rows tr")
+        expect(rows.first).to_contain_text("PodsFailing")
+        expect(rows).to_have_count(6)
+
+        visitor.page.get_by_role("button", name="Show all 7 pools").click()
+
+        expect(rows).to_have_count(7)
+
+
+# This script finds the words that are split over two lines, or that reach beyond their card.
+MISPLACED_WORDS = """() => {
+  const found = [], range = document.createRange();
+  const walker = document.createTreeWalker(document.querySelector("main"), NodeFilter.SHOW_TEXT);
+  while (walker.nextNode()) {
+    const node = walker.currentNode, e = node.parentElement;
+    const isForScreenReaders = e.closest("thead") && getComputedStyle(e.closest("thead")).position === "absolute";
+    if (!e.closest("section") || !e.checkVisibility() || isForScreenReaders) continue;
+    const card = e.closest("section").getBoundingClientRect();
+    for (const word of node.data.matchAll(/\\w+/g)) {
+      range.setStart(node, word.index);
+      range.setEnd(node, word.index + word[0].length);
+      const boxes = [...range.getClientRects()];
+      if (boxes.length > 1 || boxes.some(box => box.right > card.right - 8)) found.push(word[0]);
+    }
+  }
+  return found;
+}"""
+LONG_NAMES = (
+    "gke-production-europe-sandboxes-n2-highmem-64-5f3a9c1e-x7k2q",
+    "ip-10-120-133-245.ap-southeast-2.compute.internal.example.io",
+)
+
+
+@pytest.mark.parametrize("names", [LONG_NAMES, ("node-0", "node-1")], ids=["long", "short"])
+def test_no_word_is_broken_or_outside_its_card_at_any_width(browser, server, names):
+    first, second = names
+    rows = [a_row(first, warm=12), a_row(second, schedulable="Stale", fresh="Stale", report_age_seconds=4_000)]
+    candidates = [[name, 0.1875, "48", 2, 4] for name in names]
+    moment = a_snapshot(*rows, placements=[a_placement(node=first, candidates=candidates)])
+    moment["stale"] = {"count": 1, "names": [second]}
+    moment["problems"] = [f"Node {second}: its report is stale"]
+    moment["pools"] = [a_pool("python-agents", reason="NetworkPolicyMissing", hasProblem=True)]
+    server.show(moment)
+
+    with visit(browser, server.url) as visitor:
+        page = visitor.page
+        page.locator("#entries summary").click()
+        for width in (390, 705, 1_120, 1_280, 1_920):
+            page.set_viewport_size({"width": width, "height": 2_000})
+            visitor.screenshot(f"{len(first)}-letters-at-{width}")  # It also waits until the page has been redrawn.
+
+            assert page.evaluate(MISPLACED_WORDS) == [], width
+            assert visitor.overflow() <= 0, width
+            assert page.locator("#rows th").first.bounding_box()["height"] < 75, "a name has at most three lines"

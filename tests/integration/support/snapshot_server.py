@@ -62,6 +62,11 @@ def a_placement(number: int = 1, **fields: Any) -> Snapshot:
     }
 
 
+def a_pool(name: str, **fields: Any) -> Snapshot:
+    counts = {"desired": 9, "ready": 2, "starting": 1, "used": 4, "hits": 1200, "misses": 6}
+    return {"namespace": "team", "name": name, **counts, "reason": "Filling", "hasProblem": False, **fields}
+
+
 def a_snapshot(*rows: list[Any], **fields: Any) -> Snapshot:
     return {
         "process": {"version": "1.2.3", "started": "life-1", "role": "leading", "leader": "", "upSeconds": 60},
@@ -82,7 +87,7 @@ def a_snapshot(*rows: list[Any], **fields: Any) -> Snapshot:
             for key, value in Flags().by_key().items()
         ],
         "nodes": {"fields": list(FIELDS), "rows": list(rows)},
-        "ignoredFlags": [],
+        "outage": None,
         "pools": [],
         "waiting": {},
         "problems": [],

@@ -141,13 +141,24 @@ def _placed_reason(status: Mapping[str, Any]) -> str:
     return "" if reason is None else _REASONS.get(reason, OTHER)
 
 
+def placed_message_of(cached: CachedSandbox) -> str:
+    """Return the message of a Sandbox's condition Placed, even if the rest of it cannot be parsed."""
+    placed = _condition_of(msgspec.json.decode(cached.content)["status"], SandboxCondition.PLACED)
+    return "" if placed is None else str(placed.get("message", ""))
+
+
 def _reason_of(status: Mapping[str, Any], kind: SandboxCondition) -> str | None:
+    condition = _condition_of(status, kind)
+    return None if condition is None else str(condition.get("reason"))
+
+
+def _condition_of(status: Mapping[str, Any], kind: SandboxCondition) -> Mapping[str, Any] | None:
     conditions = status.get("conditions")
     if not isinstance(conditions, list):
         return None
     for condition in conditions:
         if isinstance(condition, dict) and condition.get("type") == kind:
-            return str(condition.get("reason"))
+            return condition
     return None
 
 

@@ -3,10 +3,14 @@
 // Everything that comes from the cluster enters as text (textContent), never as markup.
 const PAGE = matchMedia("(max-width: 44rem)").matches ? 12 : 25, MORE = 100, QUAY_FROM = 13, SILENCE_MS = 5000, RETRY_MS = [500, 1000, 2000, 5000], NOTICE_MS = 60000;
 const WHOLE_SCALE_FROM = .1;  // Below this share of capacity, bars would be too short to compare.
+const POOLS_SHOWN = 6, MAX_LISTED_LETTERS = 40;
+const FIGURES_PX = 640, LETTER_PX = 8.5;  // What a node's row needs beside its name, and for each letter of that.
 const $ = id => document.getElementById(id);
 const whole = new Intl.NumberFormat("en", {maximumFractionDigits: 0}), tenths = new Intl.NumberFormat("en", {maximumFractionDigits: 1});
+const thousandths = new Intl.NumberFormat("en", {maximumFractionDigits: 3});
 const byName = new Intl.Collator("en", {numeric: true}).compare;
-const cores = m => tenths.format(m / 1000), percent = x => (x < .0995 ? tenths : whole).format(100 * x) + " %";
+const cores = m => (m < 1000 ? thousandths : tenths).format(m / 1000), totalCores = m => m < 100000 ? cores(m) : whole.format(m / 1000);
+const percent = x => x > 0 && x < .0005 ? "< 0.1 %" : (x < .0995 ? tenths : whole).format(100 * x) + " %";
 const clock = date => date.toLocaleTimeString("en-GB");
 const STATES = Object.assign(Object.create(null), {Schedulable: ["open", ""], NoReport: ["no report", "warn"], Stale: ["stale report", "warn"], NodeNotReady: ["not ready", "bad"], Cordoned: ["cordoned", "warn"], Tainted: ["tainted", "warn"], Full: ["full", "warn"], Disabled: ["disabled", "warn"], StartsFailing: ["starts fail", "bad"]});
 const OPEN = new Set(["Schedulable", "NoReport", "Stale"]);
@@ -15,6 +19,8 @@ const program = () => scoring ? "The scheduler extender" : "The operator", verb 
 
 function put(element, text) { if (element.textContent !== text) element.textContent = text; }
 function make(tag, className, text) { const e = document.createElement(tag); if (className) e.className = className; if (text !== undefined) e.textContent = text; return e; }
+// A browser does not break a line after a dot, so it would break a long host name in the middle of a word.
+function nameCell(tag, name) { const e = make(tag, "name"); e.append(...name.split(/(?<=\.)/).flatMap((part, i) => i ? [make("wbr"), part] : [part])); return e; }
 function duration(s) { return s < 90 ? `${Math.round(s)} s` : s < 5400 ? `${Math.round(s / 60)} min` : s < 129600 ? `${Math.round(s / 3600)} h` : `${Math.round(s / 86400)} d`; }
 function plural(n, one, many = one + "s") { return `${whole.format(n)} ${n === 1 ? one : many}`; }
 function nice(x) { const e = 10 ** Math.floor(Math.log10(x)); return [1, 2, 2.5, 5, 10].find(step => step * e >= x * .9999) * e; }
@@ -48,7 +54,7 @@ function scaleEnd(list) {
 function scaleText(end) { return `${Number((100 * end).toPrecision(3))} %`; }
 function addRow(name) {
   const tr = make("tr"); tr.setAttribute("role", "row");
-  const th = make("th", "name", name); th.scope = "row"; th.setAttribute("role", "rowheader");
+  const th = nameCell("th", name); th.scope = "row"; th.setAttribute("role", "rowheader");
   const load = make("td", "load"), bar = make("div", "bar"); bar.setAttribute("role", "img");
   const parts = ["confirmed", "unconfirmed", "progress", "used", "reported"].map(part => bar.appendChild(make("i", part)));
   load.append(bar);
@@ -79,7 +85,12 @@ function fill(row, n, end) {
   row.tag.title = n.message;
   put(row.tag, n.state); row.tag.dataset.tone = n.tone; row.tr.classList.toggle("shut", !n.open);
 }
+function fitNodes() {
+  const letters = nodes.reduce((most, n) => Math.max(most, n.name.length), 0);
+  $("nodes").classList.toggle("stacked", $("controls").clientWidth < FIGURES_PX + LETTER_PX * letters);
+}
 function drawNodes() {
+  fitNodes();
   const words = $("find").value.trim().toLowerCase();
   const found = nodes.filter(n => !words || n.name.toLowerCase().includes(words) || n.state.includes(words)).sort(ORDERS[$("order").value]);
   const shown = found.slice(0, limit), end = scaleEnd(nodes), body = $("rows");
@@ -117,8 +128,11 @@ function drawQuay(end) {
 }
 
 // --- pools ---
-const HEALTHY = new Set(["Full", "Filling", "Replacing"]);
-function drawPools(pools) {
+let allPools = [], poolLimit = POOLS_SHOWN;
+function drawPools() {
+  const pools = [...allPools].sort((a, b) => b.hasProblem - a.hasProblem).slice(0, poolLimit);
+  $("more-pools").hidden = pools.length === allPools.length;
+  put($("more-pools"), `Show all ${whole.format(allPools.length)} pools`);
   const body = $("pool-rows"), total = field => nodes.reduce((sum, n) => sum + n[field], 0);
   $("pools").hidden = !pools.length;
   put($("warm"), `${plural(total("warm"), "warm Pod")} with ${cores(total("warm_cpu"))} CPU`);
@@ -129,7 +143,7 @@ function drawPools(pools) {
     if (!tr.cells.length) tr.append(make("td", "name"), ...counts.map(() => make("td", "number")), make("td", "tag"));
     [`${p.namespace}/${p.name}`, ...counts, p.reason ?? "–"].forEach((text, k) => put(tr.cells[k], text));
     for (const cell of tr.cells) cell.dataset.label = body.parentElement.rows[0].cells[cell.cellIndex].textContent;
-    tr.lastChild.dataset.tone = HEALTHY.has(p.reason) ? "" : "warn";
+    tr.lastChild.dataset.tone = p.hasProblem ? "warn" : "";
   });
 }
 
@@ -165,7 +179,7 @@ function entry(p) {
     ["Candidate", "Score", "Accounted CPU", `Being ${verb()}`, "Report age"].forEach((text, i) => { const th = make("th", i ? "number" : "", text); th.scope = "col"; head.append(th); });
     for (const [node, score, accounted, progress, age] of p.candidates) {
       const tr = rest.insertRow(); if (node === p.node) tr.className = "chosen";
-      [node, score.toFixed(4), accounted, whole.format(progress), age === null ? "none" : duration(age)].forEach((text, i) => tr.append(make("td", i ? "number" : "name", text)));
+      [node, score.toFixed(4), accounted, whole.format(progress), age === null ? "none" : duration(age)].forEach((text, i) => tr.append(i ? make("td", "number", text) : nameCell("td", text)));
     }
     body.append(table);
   }
@@ -189,9 +203,7 @@ $("newer").addEventListener("click", () => { for (const d of $("entries").queryS
 $("older").addEventListener("click", () => { $("entries").classList.add("all"); drawEntries(); $("entries").children[8]?.querySelector("summary").focus(); });
 
 // --- flags, figures ---
-function drawFlags(flags, ignored, view) {
-  put($("ignored-flags"), ignored.join("\n"));
-  $("ignored-flags").hidden = ignored.length === 0;
+function drawFlags(flags, view) {
   const key = JSON.stringify(flags);
   put($("view"), `The score uses the ${view} mode`);
   if ($("flag-rows").dataset.key === key) return;
@@ -222,6 +234,11 @@ function drawProblems(problems) {
   while (list.children.length > problems.length) list.lastElementChild.remove();
   problems.forEach((text, i) => put(list.children[i] || list.appendChild(make("li")), text));
 }
+function staleText({count, names}) {
+  if (!count) return "none is stale";
+  const listed = names.join(", ");
+  return listed.length <= MAX_LISTED_LETTERS ? `stale or missing: ${listed}` : `${whole.format(count)} stale or missing`;
+}
 function drawNodeFigures() {
   figure("open", whole.format(nodes.filter(n => n.open).length), ` of ${whole.format(nodes.length)}`);
   const closed = new Map();
@@ -237,27 +254,43 @@ function drawSandboxFigures(t, waiting) {
   put($("waiting"), whole.format(t.waiting));
   put($("waiting-note"), countsText(Object.entries(waiting)) || "none is waiting");
 }
+function outageText({cause, ageSeconds}) {
+  if (ageSeconds === null) return `${program()} has not read the cluster yet, so nothing is known. Cause: ${cause}`;
+  return `${program()} cannot reach the API server, so the data below is ${duration(ageSeconds)} old. Cause: ${cause}`;
+}
+function drawProcess({role, leader, version, upSeconds}) {
+  $("role").hidden = false; $("role").dataset.tone = scoring || role === "leading" ? "good" : "warn";
+  put($("role"), scoring ? "Scores for kube-scheduler" : role === "leading" ? "Leader" : role === "starting" ? "Starting" : `Standby; leader: ${leader || "none"}`);
+  put($("no-entries"), scoring ? "None yet. Create a Pod with schedulerName: sandberth, and it shows here." : role === "standby" ? "This replica is on standby. Only the leader places Sandboxes." : "None yet. Apply a Sandbox, and it shows here.");
+  put($("about"), `Read-only. Sandberth ${version}, up for ${duration(upSeconds)}.`);
+}
 function draw(s) {
   scoring = s.process.role === "scoring";
   if (s.process.started !== life) { life = s.process.started; $("entries").replaceChildren(); }
+  drawProcess(s.process);
+  const hasData = "nodes" in s;
+  $("main").hidden = !hasData; $("accounting").hidden = !hasData;
+  $("main").classList.toggle("away", s.outage !== null);
+  $("outage").hidden = !s.outage; put($("outage"), s.outage ? outageText(s.outage) : "");
+  if (!s.outage) link("good", "Live"); else link("bad", hasData ? "No API server" : "No data yet");
+  document.title = s.outage ? "Sandberth (away)" : "Sandberth";
+  if (hasData) drawCluster(s);
+}
+function drawCluster(s) {
+  allPools = s.pools;
   nodes = read(s.nodes).sort((a, b) => byName(a.name, b.name)); latest = s.placements;
   const t = s.totals;
   if (scoring) drawPodFigures(s.pods); else drawSandboxFigures(t, s.waiting);
   drawNodeFigures();
   drawProblems(s.problems);
   figure("reports", whole.format(t.nodes - s.stale.count), ` of ${whole.format(t.nodes)}`);
-  put($("stale"), s.stale.count ? `stale or missing: ${s.stale.names.slice(0, 3).join(", ")}${s.stale.count > 3 ? " …" : ""}` : "none is stale");
+  put($("stale"), staleText(s.stale));
   const held = nodes.reduce((m, n) => m + n.held, 0), all = nodes.reduce((m, n) => m + n.limit, 0);
-  put($("held"), whole.format(Math.round(held / 1000))); put($("limit"), all ? `${percent(held / all)} of ${whole.format(Math.round(all / 1000))}` : "");
-  put($("cv"), s.spread.cv === null ? "–" : s.spread.cv.toFixed(3)); put($("peak"), s.spread.maxOverMean === null ? "nothing is placed" : `fullest: ${s.spread.maxOverMean.toFixed(2)} × mean`);
-  $("accounting").hidden = false; put($("accounting"), `${s.view} mode`);
+  put($("held"), totalCores(held)); put($("limit"), all ? `${percent(held / all)} of ${totalCores(all)}` : "");
+  put($("cv"), s.spread.cv === null ? "–" : s.spread.cv.toFixed(3)); put($("peak"), s.spread.maxOverMean === null ? "no open node is in use" : `fullest: ${s.spread.maxOverMean.toFixed(2)} × mean`);
+  put($("accounting"), `${s.view} mode`);
   $("unaccounted").hidden = s.view !== "metrics";
-  const role = s.process.role;
-  $("role").hidden = false; $("role").dataset.tone = scoring || role === "leading" ? "good" : "warn";
-  put($("role"), scoring ? "Scores for kube-scheduler" : role === "leading" ? "Leader" : role === "starting" ? "Starting" : `Standby; leader: ${s.process.leader || "none"}`);
-  put($("no-entries"), scoring ? "None yet. Create a Pod with schedulerName: sandberth, and it shows here." : role === "standby" ? "This replica is on standby. Only the leader places Sandboxes." : "None yet. Apply a Sandbox, and it shows here.");
-  put($("about"), `Read-only. Sandberth ${s.process.version}, up for ${duration(s.process.upSeconds)}.`);
-  drawNodes(); drawPools(s.pools); drawSpread(s.spread); drawEntries(); drawFlags(s.flags, s.ignoredFlags, s.view);
+  drawNodes(); drawPools(); drawSpread(s.spread); drawEntries(); drawFlags(s.flags, s.view);
 }
 
 // --- the connection ---
@@ -270,10 +303,9 @@ function connect() {
   own.onmessage = event => {
     const snapshot = JSON.parse(event.data), wasAway = awaySince, restarted = life && snapshot.process.started !== life;
     heard = performance.now(); tries = 0; awaySince = null;
-    $("main").classList.remove("away"); link("good", "Live"); document.title = "Sandberth";
-    if (wasAway) { notice("warn", `${program()} was unreachable from ${clock(wasAway)} to ${clock(new Date())}${restarted ? " and has restarted" : ""}.`); noticeEnds = heard + NOTICE_MS; }
-    else if (noticeEnds && heard > noticeEnds) { noticeEnds = 0; notice("", ""); }
     draw(snapshot);
+    if (wasAway) { notice("warn", `${program()} was unreachable from ${clock(wasAway)} to ${clock(new Date())}${restarted ? " and has restarted" : ""}.`); noticeEnds = heard + NOTICE_MS; }
+    else if (heard > noticeEnds) notice("", "");
   };
   own.onerror = () => { if (own === source) lost(); };
 }
@@ -282,7 +314,8 @@ function lost() {
   if (document.hidden) return;
   if (life && !awaySince) {
     awaySince = new Date(); $("main").classList.add("away"); document.title = "Sandberth (away)"; noticeEnds = 0;
-    notice("bad", `${program()} has not responded since ${clock(awaySince)}. Its last data is shown below.`);
+    $("outage").hidden = true;  // Its age would stand still.
+    notice("bad", `${program()} has not responded since ${clock(awaySince)}.${$("main").hidden ? "" : " Its last data is shown below."}`);
   }
   if (!life) notice("bad", "The operator does not answer, or sixteen dashboards are already open.");
   link("bad", life ? "Disconnected, trying again" : "No answer, trying again");
@@ -294,5 +327,7 @@ document.addEventListener("visibilitychange", () => {
 });
 for (const id of ["find", "order", "scale"]) $(id).addEventListener("input", () => { limit = PAGE; drawNodes(); });
 $("more").addEventListener("click", () => { limit += MORE; drawNodes(); });
+$("more-pools").addEventListener("click", () => { poolLimit = Infinity; drawPools(); });
+addEventListener("resize", fitNodes);
 connect();
 }

@@ -3,15 +3,25 @@
 import asyncio
 import uuid
 from collections.abc import Callable
+from typing import Any
 
 import msgspec
 
 from sandberth import __version__
 from sandberth.control.cache.cluster import State
+from sandberth.control.dashboard import problems
+from sandberth.control.dashboard.contact import ApiContact
 from sandberth.control.dashboard.history import INTERVAL_SECONDS, ImbalanceHistory
-from sandberth.control.dashboard.pagedata import Queues, ServingProcess, scoring_fields, snapshot
+from sandberth.control.dashboard.pagedata import (
+    Queues,
+    Readiness,
+    ServingProcess,
+    outage_fields,
+    scoring_fields,
+    snapshot,
+    snapshot_without_data,
+)
 from sandberth.control.dashboard.pools import pool_rows
-from sandberth.control.dashboard.problems import node_problems, waiting_problems
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.dashboard.server import DashboardServer
 from sandberth.control.telemetry.decisions import Entry
@@ -28,6 +38,7 @@ class DashboardService:
         role: Callable[[], str],
         leader: Callable[[], str],
         queues: Callable[[], Queues],
+        readiness: Callable[[], Readiness] = Readiness,
         decisions: Callable[[], list[Entry]] | None = None,
     ) -> None:
         self._state = state
@@ -35,17 +46,26 @@ class DashboardService:
         self._leader = leader
         self._queues = queues
         self._decisions = decisions or state.decisions.newest_first
+        self._readiness = readiness
+        self._contact = ApiContact(state)
         self._rows = Rows()
         self._history = ImbalanceHistory()
         self._run_id = uuid.uuid4().hex
         self._started_s = state.now_s()
         self.server = DashboardServer(self.compose, now_s=state.now_s)
 
-    async def record_history(self) -> None:
-        """Record the load imbalance every five seconds until cancelled, so a newly opened dashboard has a history."""
+    async def run(self) -> None:
+        """Check the contact with the API server and record the history, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._contact.run(), name="contact")
+            group.create_task(self._record_history(), name="history")
+
+    async def _record_history(self) -> None:
+        """Record the load imbalance every five seconds, so that a newly opened dashboard has a history."""
         while True:
             spread = self._spread()
-            self._history.add(spread.cv if spread.pods else None)
+            is_current = self._readiness().has_read_cluster and self._contact.outage is None
+            self._history.add(spread.cv if is_current and spread.pods else None)
             await asyncio.sleep(INTERVAL_SECONDS)
 
     def compose(self) -> bytes:
@@ -58,30 +78,48 @@ class DashboardService:
             leader=self._leader(),
             up_seconds=int(now_s - self._started_s),
         )
+        readiness = self._readiness()
+        if not readiness.has_read_cluster:
+            cause = readiness.problem or "the first lists are not complete"
+            return msgspec.json.encode(snapshot_without_data(process, cause))
+
+        outage = self._contact.outage
+        document = self._snapshot(process, readiness, as_of_s=now_s if outage is None else outage.since_s)
+        if outage is not None:
+            document.update(outage_fields(outage.cause, now_s - outage.since_s))
+        if process.role == "scoring":
+            document.update(scoring_fields(state.fleet, state.flags, state.flag_defaults))
+        return msgspec.json.encode(document)
+
+    def _snapshot(self, process: ServingProcess, readiness: Readiness, as_of_s: float) -> dict[str, Any]:
+        state = self._state
         queues = self._queues()
+        pools = pool_rows(state.stores.pools)
         rows = self._rows.build(
             state.fleet,
             overcommit_percent=state.flags.best_of_k_max_overcommit,
-            now_s=now_s,
+            now_s=as_of_s,
             pool_uids=state.stores.pools,
         )
-        document = snapshot(
+        found = [] if readiness.problem is None else [f"This replica is not ready: {readiness.problem}"]
+        found += problems.flag_problems((*state.ignored_flags, *state.implausible_flags))
+        found += problems.node_problems(state.fleet.nodes.values(), self._contact.reports_due_s())
+        found += problems.deleted_node_problems(state.ledger.sandboxes_without_node())
+        found += problems.pool_problems(pools)
+        found += problems.waiting_problems(queues.waiting)
+        return snapshot(
             process,
             queues=queues,
             rows=rows,
-            pools=pool_rows(state.stores.pools),
+            pools=pools,
             spread=self._spread(),
             history=self._history.values(),
             flags=state.flags,
             flag_defaults=state.flag_defaults,
-            ignored_flags=state.ignored_flags,
-            problems=node_problems(state.fleet.nodes.values(), now_s) + waiting_problems(queues.waiting),
+            problems=found,
             entries=self._decisions(),
             history_interval_seconds=INTERVAL_SECONDS,
         )
-        if process.role == "scoring":
-            document.update(scoring_fields(state.fleet, state.flags, state.flag_defaults))
-        return msgspec.json.encode(document)
 
     def _spread(self) -> Spread:
         return cpu_spread(self._state.fleet.nodes.values(), self._state.flags.parameters)

@@ -54,6 +54,23 @@ class Queues:
     waiting: Sequence[WaitingGroup] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class Readiness:
+    """Whether the first lists are complete, and what `/readyz` complains of."""
+
+    has_read_cluster: bool = True
+    problem: str | None = None
+
+
+def snapshot_without_data(process: ServingProcess, cause: str) -> dict[str, Any]:
+    """Return the snapshot of a process that has not read the cluster. It must not pass for an empty cluster."""
+    return {"process": _process(process), "outage": {"cause": cause, "ageSeconds": None}}
+
+
+def outage_fields(cause: str, age_seconds: float) -> dict[str, Any]:
+    return {"outage": {"cause": cause, "ageSeconds": int(age_seconds)}}
+
+
 def snapshot(
     process: ServingProcess,
     *,
@@ -66,7 +83,6 @@ def snapshot(
     entries: Iterable[Entry],
     history_interval_seconds: float,
     pools: Iterable[PoolRow] = (),
-    ignored_flags: Iterable[str] = (),
     problems: Iterable[str] = (),
 ) -> dict[str, Any]:
     """Return a snapshot. Only `stale.names` is truncated, after twenty names."""
@@ -75,13 +91,8 @@ def snapshot(
     for group in queues.waiting:
         waiting[group.reason] += group.sandboxes
     return {
-        "process": {
-            "version": process.version,
-            "started": process.run_id,
-            "role": process.role,
-            "leader": process.leader,
-            "upSeconds": process.up_seconds,
-        },
+        "process": _process(process),
+        "outage": None,
         "totals": {
             "nodes": len(rows),
             "sandboxes": sum(row.sandboxes for row in rows),
@@ -102,9 +113,8 @@ def snapshot(
         },
         "view": flags.mode.value,
         "flags": _flags(flags, flag_defaults),
-        "ignoredFlags": list(ignored_flags),
         "nodes": {"fields": FIELDS, "rows": [tuple(row) for row in rows]},
-        "pools": [pool._asdict() for pool in pools],
+        "pools": [pool._asdict() | {"hasProblem": pool.has_problem} for pool in pools],
         "placements": [_placement(entry) for entry in entries],
     }
 
@@ -119,6 +129,16 @@ def scoring_fields(fleet: Fleet, flags: Flags, flag_defaults: Flags) -> dict[str
             "byNode": {account.node_name: len(account.allocations) for account in accounts},
             "inProgress": sum(account.optimistic.creates_in_progress for account in accounts),
         },
+    }
+
+
+def _process(process: ServingProcess) -> dict[str, Any]:
+    return {
+        "version": process.version,
+        "started": process.run_id,
+        "role": process.role,
+        "leader": process.leader,
+        "upSeconds": process.up_seconds,
     }
 
 

@@ -3,7 +3,10 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from sandberth.kube.names import PoolReason
 from sandberth.kube.resources.sandboxpool import SandboxPool, UnreadablePool
+
+_HEALTHY = frozenset({PoolReason.FULL, PoolReason.FILLING, PoolReason.REPLACING})
 
 
 class PoolRow(NamedTuple):
@@ -19,6 +22,10 @@ class PoolRow(NamedTuple):
     misses: int
     # The reason that the pool's status gives for its state, or None if no status has been written yet.
     reason: str | None
+
+    @property
+    def has_problem(self) -> bool:
+        return self.reason is not None and self.reason not in _HEALTHY
 
 
 def pool_rows(pools: Iterable[SandboxPool | UnreadablePool]) -> list[PoolRow]:

@@ -1,9 +1,10 @@
-"""Chooses the sentences at the top of the dashboard, which say what is wrong with nodes and why Sandboxes wait."""
+"""Chooses the sentences at the top of the dashboard: what is wrong with flags, nodes and pools, and who waits."""
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from sandberth.control.cache.phases import WaitingGroup
+from sandberth.control.dashboard.pools import PoolRow
 from sandberth.control.nodes.conditions import problem_of
 from sandberth.core.placement.fleet import Node
 from sandberth.core.wording import counted
@@ -11,16 +12,33 @@ from sandberth.core.wording import counted
 _MAX_PER_REASON = 3  # So a common problem cannot hide a rare one.
 
 
+def flag_problems(warnings: Iterable[str]) -> list[str]:
+    return [f"Flags: {warning}" for warning in warnings]
+
+
 def node_problems(nodes: Iterable[Node], now_s: float) -> list[str]:
     by_reason: dict[str, list[str]] = defaultdict(list)
     for node in nodes:
         if problem := problem_of(node, now_s):
             by_reason[problem.reason].append(problem.sentence)
-    shown = []
-    for reason, sentences in sorted(by_reason.items()):
-        shown += sentences[:_MAX_PER_REASON]
-        shown += _rest(len(sentences), "node", reason)
-    return shown
+    return _first_of_each(by_reason, "node")
+
+
+def deleted_node_problems(sandboxes_by_node: Mapping[str, int]) -> list[str]:
+    sentences = []
+    for name, count in sorted(sandboxes_by_node.items()):
+        subject = counted(count, "Sandbox is", "Sandboxes are")
+        sentences.append(f"Node {name} is gone, so {subject} being moved (unless recovery is Never)")
+    return _first_of_each({"That": sentences}, "node")
+
+
+def pool_problems(pools: Iterable[PoolRow]) -> list[str]:
+    by_reason: dict[str, list[str]] = defaultdict(list)
+    for pool in pools:
+        if pool.has_problem:
+            state = f"Pool {pool.namespace}/{pool.name} is not full ({pool.reason})"
+            by_reason[str(pool.reason)].append(f"{state}; its condition Ready has the details")
+    return _first_of_each(by_reason, "pool")
 
 
 def waiting_problems(waiting: Iterable[WaitingGroup]) -> list[str]:
@@ -29,13 +47,33 @@ def waiting_problems(waiting: Iterable[WaitingGroup]) -> list[str]:
         by_reason[group.reason].append(group)
     shown = []
     for reason, groups in sorted(by_reason.items()):
-        shown += [group.describe() for group in groups[:_MAX_PER_REASON]]
-        shown += _rest(len(groups), "namespace", reason)
+        ordered = _each_cause_first(groups)
+        shown += [group.describe() for group in ordered[:_MAX_PER_REASON]]
+        if rest := ordered[_MAX_PER_REASON:]:
+            sandboxes = counted(sum(group.sandboxes for group in rest), "more Sandbox", "more Sandboxes")
+            namespaces = counted(len({group.namespace for group in rest}), "namespace")
+            shown.append(f"{reason} also applies to {sandboxes} in {namespaces}")
     return shown
 
 
-def _rest(total: int, noun: str, reason: str) -> list[str]:
-    if total <= _MAX_PER_REASON:
-        return []
-    others = counted(total - _MAX_PER_REASON, f"more {noun}")
-    return [f"{reason} also applies to {others}"]
+def _each_cause_first(groups: Iterable[WaitingGroup]) -> list[WaitingGroup]:
+    """Move groups that repeat a cause to the back, or a full cluster in fifty namespaces would hide a typo in one."""
+    first_of_cause: dict[object, WaitingGroup] = {}
+    repeats = []
+    for group in groups:
+        cause = None if group.quote is None else group.quote.cause
+        if cause in first_of_cause:
+            repeats.append(group)
+        else:
+            first_of_cause[cause] = group
+    return [*first_of_cause.values(), *repeats]
+
+
+def _first_of_each(sentences_by_reason: Mapping[str, list[str]], noun: str) -> list[str]:
+    shown = []
+    for reason, sentences in sorted(sentences_by_reason.items()):
+        shown += sentences[:_MAX_PER_REASON]
+        if len(sentences) > _MAX_PER_REASON:
+            others = counted(len(sentences) - _MAX_PER_REASON, f"more {noun}")
+            shown.append(f"{reason} also applies to {others}")
+    return shown

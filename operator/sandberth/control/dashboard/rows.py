@@ -7,6 +7,7 @@ from sandberth.control.nodes.conditions import fresh_reason, schedulability_of
 from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.reconciliation import unconfirmed_among
 from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.kube.names import SchedulableReason
 
 
 class Row(NamedTuple):
@@ -39,7 +40,7 @@ class Row(NamedTuple):
     warm_cpu: int
     dedicated: bool  # It works, for Sandboxes that tolerate its taints.
     for_system: bool
-    message: str  # That of its condition Schedulable, unless it may quote a Sandbox.
+    message: str  # That of its condition Schedulable, unless it may quote a Sandbox or blames the reporter.
 
 
 FIELDS = Row._fields
@@ -110,6 +111,8 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
     used = None if account.report is None else account.report.used
     _, fresh = fresh_reason(account, now_s)
     schedulability = schedulability_of(node, overcommit_percent, now_s)
+    # Only the list of problems knows whether a report is stale because of the reporter or of an outage.
+    hides_message = node.health.is_failing or schedulability.reason is SchedulableReason.STALE
     return Row(
         name=node.facts.name,
         cpu=allocatable.cpu_millicores,
@@ -132,7 +135,7 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
         warm_cpu=account.score.warm_cpu,
         dedicated=schedulability.needs_only_toleration,
         for_system=node.facts.is_for_system_pods,
-        message="" if node.health.is_failing else schedulability.message,
+        message="" if hides_message else schedulability.message,
     )
 
 

@@ -44,7 +44,7 @@ def a_snapshot(fleet: Fleet, decisions: DecisionLog | None = None) -> dict[str, 
     rows = Rows().build(fleet, overcommit_percent=400, now_s=NOW_S)
     return snapshot(
         PROCESS,
-        queues=Queues(queued=2, waiting=[WaitingGroup("QuotaExceeded", "team", 3, 5.0, oldest=None)]),
+        queues=Queues(queued=2, waiting=[WaitingGroup("QuotaExceeded", "team", 3, 5.0)]),
         rows=rows,
         spread=cpu_spread(fleet.nodes.values(), Flags().parameters),
         history=ImbalanceHistory().values(),

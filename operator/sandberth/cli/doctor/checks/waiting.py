@@ -9,42 +9,38 @@ from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warnin
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.cli.doctor.checks.objects import skipped
 from sandberth.cli.doctor.checks.oldpods import held_by_finalizers
+from sandberth.cli.doctor.checks.queues import StoredQueues, has_outdated_status, placed_cause
+from sandberth.control.telemetry.causes import Cause
 from sandberth.core.wording import counted
 from sandberth.kube.names import Phase, PlacedReason, ReadyReason
 from sandberth.kube.resources.sandbox import LONG_WAIT_SECONDS, WAITS_FOR_POD
 
 LONG_SECONDS = 60
 _UNSEEN = "not seen"
+_MAX_CAUSES = 5  # For each reason.
 
 
 def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding]:
-    """Report the Sandboxes that have waited for a node for over a minute, grouped by reason, and slow starts."""
+    """Report the Sandboxes that have waited for a node for over a minute, grouped by cause, and slow starts."""
     check = "sandboxes"
     sandboxes = installation.sandboxes
     if isinstance(sandboxes, Unread):
         yield skipped(check, sandboxes)
         return
-    by_reason: dict[str, list[tuple[float, Object]]] = defaultdict(list)
+    # The check of old Pods gives the cause for these, which their status does not.
     held = {sandbox["metadata"]["uid"] for sandbox, _ in held_by_finalizers(installation, now)}
-    for sandbox in sandboxes:
-        if sandbox["metadata"]["uid"] in held:
-            continue  # The check of old Pods gives the cause, which the status does not.
-        seconds = _waits_seconds(sandbox, now)
-        if seconds > LONG_SECONDS:
-            by_reason[str(condition_of(sandbox, "Placed").get("reason") or _UNSEEN)].append((seconds, sandbox))
+    waiting = [each for each in sandboxes if each["metadata"]["uid"] not in held and _needs_node(each)]
+    long_waits = [each for each in waiting if _waits_seconds(each, now) > LONG_SECONDS]
+    by_reason: dict[str, list[Object]] = defaultdict(list)
+    for sandbox in long_waits:
+        by_reason[str(condition_of(sandbox, "Placed").get("reason") or _UNSEEN)].append(sandbox)
+    queues = StoredQueues(waiting if long_waits else ())
     for reason, found in sorted(by_reason.items()):
-        seconds, sandbox = max(found, key=lambda each: each[0])
-        name = sandbox["metadata"]["name"]
-        namespace = sandbox["metadata"]["namespace"]
-        subject = counted(len(found), "Sandbox", "Sandboxes")
+        found.sort(key=lambda each: _waits_seconds(each, now), reverse=True)
         if reason == _UNSEEN:
-            fix = "no operator is active: see the findings about it"
-            yield error(check, f"{subject} without any status for over a minute, first {namespace}/{name}", fix)
-            continue
-        message = condition_of(sandbox, "Placed").get("message")
-        longest = f"the longest {namespace}/{name} ({seconds:.0f} s): {message}"
-        fix = FIXES.get(reason) or f"sandberth explain sandbox/{name} -n {namespace}"
-        yield warning(check, f"{subject} Pending for over a minute, {reason}; {longest}", fix)
+            yield _unseen_error(found)
+        else:
+            yield from _wait_warnings(reason, found, queues, now)
     slow_starts = [each for each in sandboxes if _starting_seconds(each, now) > LONG_WAIT_SECONDS]
     if slow_starts:
         yield _slow_start_warning(slow_starts, now)
@@ -64,6 +60,37 @@ def check_stranded(installation: Installation) -> Iterator[Finding]:
             "repair the node, or make sure that it is off and then: "
             f"kubectl taint node {nodes[0]} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
         )
+
+
+def _unseen_error(sandboxes: list[Object]) -> Finding:
+    subject = counted(len(sandboxes), "Sandbox", "Sandboxes")
+    first = "{namespace}/{name}".format_map(sandboxes[0]["metadata"])
+    fix = "no operator is active: see the findings about it"
+    return error("sandboxes", f"{subject} without any status for over a minute, first {first}", fix)
+
+
+def _wait_warnings(reason: str, sandboxes: list[Object], queues: StoredQueues, now: datetime) -> Iterator[Finding]:
+    """Yield one warning for each cause, which quotes the first of a queue. `sandboxes` begin with the longest wait."""
+    heads_by_cause: dict[Cause, list[Object]] = defaultdict(list)
+    for sandbox in sandboxes:
+        head = queues.head_for(sandbox)
+        heads_by_cause[placed_cause(head)].append(head)
+    causes = sorted(heads_by_cause.values(), key=len, reverse=True)
+    for heads in causes[:_MAX_CAUSES]:
+        head = heads[0]
+        name = head["metadata"]["name"]
+        namespace = head["metadata"]["namespace"]
+        subject = counted(len(heads), "Sandbox", "Sandboxes")
+        message = condition_of(head, "Placed").get("message")
+        example = f"such as {namespace}/{name} ({_waits_seconds(head, now):.0f} s): {message}"
+        if queues.may_be_outdated(head, now):
+            example += "; this may be outdated, as an equal Sandbox in another namespace has since found another cause"
+        fix = FIXES.get(reason) or f"sandberth explain sandbox/{name} -n {namespace}"
+        yield warning("sandboxes", f"{subject} Pending for over a minute, {reason}; {example}", fix)
+    if rest := sum(map(len, causes[_MAX_CAUSES:])):
+        subject = counted(rest, "more Sandbox", "more Sandboxes")
+        message = f"{subject} Pending for over a minute, {reason}, with other causes"
+        yield warning("sandboxes", message, "kubectl get sandboxes --all-namespaces")
 
 
 def _slow_start_warning(sandboxes: list[Object], now: datetime) -> Finding:
@@ -86,22 +113,22 @@ def _starting_seconds(sandbox: Object, now: datetime) -> float:
     return _seconds_waited(sandbox, now, over_all_attempts=has_obstacle)
 
 
-def _waits_seconds(sandbox: Object, now: datetime) -> float:
-    """Return for how long a Sandbox has had no node, 0 if it has one, has ended or is suspended."""
+def _needs_node(sandbox: Object) -> bool:
+    """Return whether a Sandbox has no node, although it has neither ended nor been suspended."""
     phase = (sandbox.get("status") or {}).get("phase")
     if phase not in {None, Phase.PENDING} or sandbox["metadata"].get("deletionTimestamp"):
-        return 0.0
-    if isinstance(spec := sandbox.get("spec"), dict) and spec.get("suspended"):
-        return 0.0
+        return False
+    is_suspended = isinstance(spec := sandbox.get("spec"), dict) and spec.get("suspended")
+    return not is_suspended
+
+
+def _waits_seconds(sandbox: Object, now: datetime) -> float:
+    """Return for how long a Sandbox that needs a node has had none."""
     reason = condition_of(sandbox, "Placed").get("reason")
-    if reason == PlacedReason.SUSPENDED and _has_outdated_status(sandbox):
+    if reason == PlacedReason.SUSPENDED and has_outdated_status(sandbox):
         return 0.0  # It has just been resumed, and the condition still dates from its suspension.
     is_between_nodes = reason in {PlacedReason.UNSCHEDULABLE, PlacedReason.NODES_REFUSED}
     return _seconds_waited(sandbox, now, over_all_attempts=is_between_nodes)
-
-
-def _has_outdated_status(sandbox: Object) -> bool:
-    return bool(sandbox["status"].get("observedGeneration") != sandbox["metadata"].get("generation"))
 
 
 def _seconds_waited(sandbox: Object, now: datetime, *, over_all_attempts: bool) -> float:

@@ -35,6 +35,8 @@ class Group:
     label: Label | None  # The rarest of the labels that it selects. A node without it need not look at this group.
     size: int = 0
     tickets: dict[str, list[Ticket]] = field(default_factory=dict)  # A sorted list for each namespace.
+    # The UID of the last one that has found no node, unless the reason may not apply to other namespaces.
+    last_checked: str | None = None
 
 
 class Head(NamedTuple):
@@ -84,6 +86,20 @@ class Backlog:
     def group_of(self, uid: str) -> Group | None:
         member = self._members.get(uid)
         return None if member is None else member.group
+
+    def note_checked(self, uid: str, *, applies_to_all: bool) -> None:
+        """Record that a waiting Sandbox has just found no node, and whether its reason holds for its whole group."""
+        self._members[uid].group.last_checked = uid if applies_to_all else None
+
+    def last_checked(self, uid: str) -> str | None:
+        """Return the UID of the Sandbox whose status best says why this one waits, or None if it does not wait."""
+        member = self._members.get(uid)
+        if member is None:
+            return None
+        group = member.group
+        if group.last_checked is not None and self.group_of(group.last_checked) is group:
+            return group.last_checked
+        return group.tickets[member.ticket.namespace][0].uid
 
     def since_s(self, uid: str, now_s: float) -> float:
         """Return when a Sandbox began to wait, which is now if it does not wait."""

@@ -37,6 +37,10 @@ class WaitQueues:
         self.for_quota = QuotaQueues(retries.retry_within_quota, self.priorities.value, state.now_s)
         self.keeper = RoomKeeper(state, self.for_node, self.kept)
 
+    def last_checked(self, uid: str) -> str:
+        """Return the UID of the most recently checked Sandbox in this one's queue. Outside a queue, it is its own."""
+        return self.for_node.backlog.last_checked(uid) or self.for_quota.first_in_group(uid) or uid
+
     # --- waiting for a node ---
 
     def wait_for_node(
@@ -48,6 +52,7 @@ class WaitQueues:
         met_kept_room = Rejection.KEPT in rejections
         others_may_fit = not DIFFER_BY_NAMESPACE.isdisjoint(rejections)
         self.for_node.add(work.ticket, key, met_kept_room=met_kept_room, others_may_fit=others_may_fit)
+        self.for_node.backlog.note_checked(work.uid, applies_to_all=not others_may_fit)
         # Kept room also protects warm Pods from later Sandboxes, so it must time out even if no decision asks for it.
         has_kept_room = self.kept.has_room(work.uid)
         if has_kept_room:

@@ -61,6 +61,13 @@ class QuotaQueues:
     def has_queue(self, namespace: str) -> bool:
         return namespace in self._groups
 
+    def first_in_group(self, uid: str) -> str | None:
+        """Return the UID of the Sandbox that tries for this one, or None if this one does not wait for quota."""
+        if uid not in self._members:
+            return None
+        _, group = self._members[uid]
+        return group.tickets[0].uid
+
     def messages(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
         """Yield the UID of each Sandbox whose group was rejected since `since_s`, with that message, in order."""
         groups = (group for group in self._in_order(namespace) if group.rejected_s >= since_s)

@@ -4,7 +4,7 @@ import logging
 import pytest
 
 from sandberth.control.cache.cachedsandbox import cached_sandbox
-from sandberth.control.cache.phases import PhaseCounts, WaitingGroup
+from sandberth.control.cache.phases import WaitingGroup, quote_of
 from sandberth.control.dashboard.problems import waiting_problems
 from sandberth.control.sandboxes.waiting.waitlog import WaitLog
 from tests.support.virtualcluster import a_spec, now_s, virtual_cluster
@@ -16,7 +16,7 @@ def a_group(reason, message="why", namespace="team", seconds=5.0):
     status = {"phase": "Pending", "conditions": [placed | {"lastTransitionTime": "2030-01-01T00:00:00Z"}]}
     metadata = {"name": "box", "namespace": namespace, "uid": "uid", "resourceVersion": "1"}
     sandbox = cached_sandbox({"metadata": metadata, "spec": a_spec(), "status": status})
-    return WaitingGroup(reason, namespace, 1, seconds, sandbox)
+    return WaitingGroup(reason, namespace, 1, seconds, quote_of(sandbox))
 
 
 @pytest.mark.parametrize("count", [3, pytest.param(1000, marks=pytest.mark.slow)])
@@ -25,8 +25,6 @@ async def test_sandboxes_that_wait_for_one_quota_get_one_line_in_five_minutes_an
     caplog.set_level(logging.INFO)
     async with virtual_cluster() as cluster:
         state = cluster.leader.state
-        counts = PhaseCounts(now_s)
-        state.stores.sandboxes.subscribe(counts.apply)
         cluster.add_node("a", cpu="1000", memory="1000Gi")
         cluster.api.quotas["team"] = 2
         await asyncio.sleep(1)
@@ -36,7 +34,7 @@ async def test_sandboxes_that_wait_for_one_quota_get_one_line_in_five_minutes_an
         log = WaitLog()
         for _ in range(32):
             await asyncio.sleep(10)
-            log.update(counts.waiting(), now_s())
+            log.update(cluster.leader.waiting(), now_s())
 
     assert [record.levelname for record in caplog.records] == ["INFO", "INFO", "WARNING", "WARNING"]
     assert f"{count} Sandboxes wait in namespace team (QuotaExceeded)" in caplog.messages[-1]
@@ -66,4 +64,22 @@ def test_dashboard_shows_a_rare_reason_beside_a_common_one():
 
     shown = waiting_problems([*full, a_group("RefusedByPolicy")])
 
-    assert shown[3:] == ["NoEligibleNode also applies to 47 more namespaces", a_group("RefusedByPolicy").describe()]
+    assert shown[3:] == [
+        "NoEligibleNode also applies to 47 more Sandboxes in 47 namespaces",
+        a_group("RefusedByPolicy").describe(),
+    ]
+
+
+def test_dashboard_shows_a_rare_cause_beside_a_common_one_of_the_same_reason():
+    full = [a_group("NoEligibleNode", "3 InsufficientCPU", namespace=f"team-{number}") for number in range(50)]
+    typo = a_group("NoEligibleNode", "3 NodeSelector")
+
+    assert typo.describe() in waiting_problems([*full, typo])
+
+
+def test_log_names_a_bounded_number_of_causes_for_one_namespace_and_reason(caplog):
+    groups = [a_group("PodNameTaken", f"cause-{number}") for number in range(50)]
+
+    WaitLog().update(groups, 0)
+
+    assert len(caplog.messages) == 10

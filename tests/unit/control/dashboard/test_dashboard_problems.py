@@ -1,0 +1,135 @@
+"""Tests what the dashboard says about an outage of the API server, deleted nodes and failing pools."""
+
+import asyncio
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+
+from sandberth.control.dashboard.page import DashboardService
+from sandberth.control.dashboard.pagedata import Queues, Readiness
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.paths import node_path
+from tests.support.virtualcluster import MISSING_IMAGE, a_spec, slower_polls, virtual_cluster
+from tests.support.virtualtime import in_virtual_time
+
+REFUSED = Unreachable("GET", "/api/v1/pods", ConnectionRefusedError("nobody listens"))
+
+
+@asynccontextmanager
+async def dashboard(readiness=Readiness):
+    """Yield a cluster with one node, and a function that returns the dashboard's snapshot."""
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        answer_reads(cluster)
+        page = DashboardService(cluster.leader.state, role=str, leader=str, queues=Queues, readiness=readiness)
+        running = asyncio.create_task(page.run())
+        await asyncio.sleep(1)
+        yield cluster, lambda: json.loads(page.compose())
+        running.cancel()
+
+
+def answer_reads(cluster, error=None):
+    async def read(*_, **__):
+        if error is not None:
+            raise error
+        return b'{"metadata": {"resourceVersion": "1"}, "items": []}'
+
+    cluster.api.client.list = read
+
+
+@in_virtual_time
+async def test_outage_is_shown_with_its_cause_and_age_and_blames_no_reporter():
+    async with dashboard() as (cluster, snapshot):
+        cluster.submit("team", "box", a_spec())
+        await asyncio.sleep(20)
+        cluster.reporters["a"].cancel()
+        answer_reads(cluster, REFUSED)
+
+        await asyncio.sleep(300)
+
+        shown = snapshot()
+        assert shown["outage"] == {"cause": str(REFUSED), "ageSeconds": pytest.approx(300, abs=5)}
+        assert "reporter" not in json.dumps([shown["problems"], shown["nodes"]])
+        assert shown["stale"]["count"] == 0
+        assert shown["spread"]["history"][-50:] == [None] * 50
+
+
+@in_virtual_time
+async def test_reporter_is_blamed_only_if_it_stays_silent_for_a_minute_after_an_outage():
+    async with dashboard() as (cluster, snapshot):
+        cluster.reporters["a"].cancel()
+        answer_reads(cluster, REFUSED)
+        await asyncio.sleep(300)
+
+        answer_reads(cluster)
+        await asyncio.sleep(2)
+        at_once = snapshot()
+        await asyncio.sleep(60)
+
+        assert at_once["outage"] is None
+        assert at_once["stale"]["count"] == 1
+        assert "reporter" not in json.dumps([at_once["problems"], at_once["nodes"]])
+        assert "check its reporter" in snapshot()["problems"][0]
+
+
+@pytest.mark.parametrize("error", [None, ApiError(429, "TooManyRequests", "later")], ids=["quiet", "throttled"])
+@in_virtual_time
+async def test_api_server_that_answers_has_no_outage(error):
+    async with dashboard() as (cluster, snapshot):
+        cluster.reporters["a"].cancel()
+        answer_reads(cluster, error)
+
+        await asyncio.sleep(100)
+
+        assert snapshot()["outage"] is None
+        assert "check its reporter" in snapshot()["problems"][0]
+
+
+@in_virtual_time
+async def test_dashboard_shows_only_the_cause_until_the_cluster_is_read():
+    readiness = Readiness(has_read_cluster=False, problem="nodes cannot be read: nobody listens")
+    async with dashboard(lambda: readiness) as (_, snapshot):
+        shown = snapshot()
+
+    assert shown.keys() == {"process", "outage"}
+    assert shown["outage"] == {"cause": readiness.problem, "ageSeconds": None}
+
+
+@in_virtual_time
+async def test_dashboard_says_why_a_replica_that_has_read_the_cluster_is_not_ready():
+    async with dashboard(lambda: Readiness(problem="reading nodes is rejected")) as (_, snapshot):
+        assert snapshot()["problems"] == ["This replica is not ready: reading nodes is rejected"]
+
+
+@in_virtual_time
+async def test_sandboxes_of_a_deleted_node_are_mentioned_until_they_have_moved():
+    async with dashboard() as (cluster, snapshot):
+        cluster.api.grace_seconds = 30
+        for number in range(10):
+            cluster.submit("team", f"box-{number}", a_spec())
+        await asyncio.sleep(5)
+        cluster.add_node("b")
+
+        cluster.api.remove(node_path("a"))
+        await asyncio.sleep(5)
+        meanwhile = snapshot()
+        await asyncio.sleep(40)
+
+        assert meanwhile["problems"] == ["Node a is gone, so 10 Sandboxes are being moved (unless recovery is Never)"]
+        assert snapshot()["problems"] == []
+        assert snapshot()["totals"]["sandboxes"] == 10
+
+
+@in_virtual_time
+async def test_failing_pool_is_a_problem_and_healthy_ones_are_none():
+    with slower_polls():
+        async with dashboard() as (cluster, snapshot):
+            cluster.add_pool("team", a_spec(), ready=1, name="good")
+            cluster.add_pool("team", a_spec() | {"image": MISSING_IMAGE}, ready=1, name="typo")
+
+            await asyncio.sleep(10)
+
+            shown = snapshot()
+    assert shown["problems"] == ["Pool team/typo is not full (PodsFailing); its condition Ready has the details"]
+    assert [pool["hasProblem"] for pool in shown["pools"]] == [False, True]

@@ -1,0 +1,188 @@
+"""Tests that the dashboard, the log, `doctor` and `explain` do not pass off an old reason to wait as current."""
+
+import asyncio
+import logging
+
+import pytest
+
+from sandberth.cli.doctor.checks.waiting import LONG_SECONDS, check_waiting
+from sandberth.cli.inspection.analysis.explanation import Explanation, explain
+from sandberth.control.dashboard.problems import waiting_problems
+from sandberth.control.sandboxes.waiting.waitlog import WaitLog
+from sandberth.control.telemetry.causes import cause_of
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import node_path
+from sandberth.kube.resources.objects import utc
+from tests.support.doctor import an_installation
+from tests.support.virtualcluster import a_spec, now_s, virtual_cluster
+from tests.support.virtualsnapshot import empty_snapshot
+from tests.support.virtualtime import in_virtual_time
+
+SELECTIVE = a_spec(memory="8Gi") | {"placement": {"nodeSelector": {"disk": "ssd"}}}
+LONG_WAIT_SECONDS = LONG_SECONDS + 5
+
+
+def dashboard(cluster):
+    return waiting_problems(cluster.leader.waiting())
+
+
+def doctor(cluster):
+    sandboxes = [body for path, body in cluster.api.objects.items() if "/sandboxes/" in path]
+    now = utc(cluster.leader.state.wall_s())
+    return [finding.message for finding in check_waiting(an_installation(sandboxes=sandboxes), now)]
+
+
+VIEWS = pytest.mark.parametrize("view", [dashboard, doctor])
+
+
+def submit(cluster, count, spec, namespace="team"):
+    for number in reversed(range(count)):  # So the oldest is not the first by name.
+        cluster.submit(namespace, f"box-{number}", spec)
+
+
+def reject_by_quota(cluster, name):
+    async def reject(_body):
+        amounts = "requested: pods=1, used: pods=2, limited: pods=2"
+        raise ApiError(403, "Forbidden", f"exceeded quota: {name}, {amounts}")
+
+    cluster.api.dry_run_pod = reject
+
+
+def add_label(cluster, name):
+    node = cluster.api.objects[node_path(name)]
+    node["metadata"]["labels"]["disk"] = "ssd"
+    cluster.api.store(node_path(name), node)
+
+
+async def wait_for_first_quota(cluster):
+    cluster.add_node("a")
+    reject_by_quota(cluster, "quota-1")
+    await asyncio.sleep(1)
+    submit(cluster, 12, a_spec())
+    await asyncio.sleep(LONG_WAIT_SECONDS)
+
+
+@VIEWS
+@in_virtual_time
+async def test_view_names_the_quota_that_has_replaced_a_deleted_one(view):
+    async with virtual_cluster() as cluster:
+        await wait_for_first_quota(cluster)
+
+        reject_by_quota(cluster, "quota-2")
+        await asyncio.sleep(30)
+
+        (line,) = view(cluster)
+        assert line.startswith("12 Sandboxes")
+        assert "exceeded quota: quota-2" in line
+        assert sum("quota-2" in cluster.message_of("team", f"box-{number}") for number in range(12)) == 1
+
+
+@in_virtual_time
+async def test_log_names_a_new_cause_at_once(caplog):
+    caplog.set_level(logging.WARNING)
+    log = WaitLog()
+    async with virtual_cluster() as cluster:
+        await wait_for_first_quota(cluster)
+        log.update(cluster.leader.waiting(), now_s())
+
+        reject_by_quota(cluster, "quota-2")
+        for _ in range(30):
+            await asyncio.sleep(1)
+            log.update(cluster.leader.waiting(), now_s())
+
+    first, second = caplog.messages
+    assert "quota-1" in first
+    assert "quota-2" in second
+
+
+@VIEWS
+@in_virtual_time
+async def test_view_says_that_the_node_is_full_once_the_selector_matches_it(view):
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        await asyncio.sleep(1)
+        submit(cluster, 12, SELECTIVE)
+        await asyncio.sleep(LONG_WAIT_SECONDS)
+
+        add_label(cluster, "a")
+        await asyncio.sleep(15)
+
+        (line,) = view(cluster)
+        assert line.startswith("10 Sandboxes")
+        assert "1 InsufficientMemory" in line
+
+
+@in_virtual_time
+async def test_namespace_whose_sandboxes_were_not_checked_again_gets_the_newer_cause_or_a_warning():
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.add_other_pod("a", memory="15Gi")
+        await asyncio.sleep(1)
+        submit(cluster, 2, SELECTIVE, "first")
+        submit(cluster, 3, SELECTIVE, "second")
+        await asyncio.sleep(LONG_WAIT_SECONDS)
+
+        add_label(cluster, "a")
+        await asyncio.sleep(15)
+
+        second, first = dashboard(cluster)
+        assert "namespace second (NoEligibleNode); like first/box-1: " in second
+        assert "1 InsufficientMemory" in first
+        assert "1 InsufficientMemory" in second
+        second, first = doctor(cluster)
+        assert "this may be outdated" in second
+        assert "outdated" not in first
+
+
+@VIEWS
+@in_virtual_time
+async def test_view_tells_apart_two_causes_in_one_namespace_but_not_two_sizes(view):
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        await asyncio.sleep(1)
+        cluster.submit("team", "giant", a_spec(cpu="900"))
+        cluster.submit("team", "small", SELECTIVE | {"resources": {"cpu": "1", "memory": "1Gi"}})
+        submit(cluster, 4, SELECTIVE)
+        await asyncio.sleep(LONG_WAIT_SECONDS)
+
+        selector, size = view(cluster)
+
+        assert selector.startswith("5 Sandboxes")
+        assert "1 NodeSelector" in selector
+        assert "request less" not in selector
+        assert size.startswith("1 Sandbox ")
+        assert "request less CPU" in size
+
+
+@in_virtual_time
+async def test_standby_quotes_no_message_because_it_cannot_know_which_is_current():
+    async with virtual_cluster() as cluster:
+        await wait_for_first_quota(cluster)
+
+        (line,) = waiting_problems(cluster.new_replica().waiting())
+
+        assert line == "12 Sandboxes wait in namespace team (QuotaExceeded); only the leader knows the details"
+
+
+@in_virtual_time
+async def test_explain_doubts_a_condition_unless_it_has_checked_the_cause_itself():
+    async with virtual_cluster() as cluster:
+        await wait_for_first_quota(cluster)
+        cluster.submit("other", "selective", SELECTIVE)
+        await asyncio.sleep(1)
+
+        for_quota = await explain(empty_snapshot(cluster), "team", "box-0")
+        for_node = await explain(empty_snapshot(cluster), "other", "selective")
+        without_nodes = Explanation(for_node.sandbox, waits=True, now=None)
+
+        assert for_quota.may_be_outdated
+        assert not for_node.may_be_outdated
+        assert without_nodes.may_be_outdated
+
+
+def test_cause_of_a_wait_ignores_the_number_and_order_of_rejected_nodes():
+    def cause(counts):
+        return cause_of("NoEligibleNode", f"0 of 3 nodes are eligible: {counts}")
+
+    assert cause("2 InsufficientCPU, 1 Cordoned") == cause("2 Cordoned, 1 InsufficientCPU")
+    assert cause("2 InsufficientCPU, 1 Cordoned") != cause("3 Cordoned")
