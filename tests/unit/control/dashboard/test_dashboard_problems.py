@@ -73,6 +73,18 @@ async def test_reporter_is_blamed_only_if_it_stays_silent_for_a_minute_after_an_
         assert "check its reporter" in snapshot()["problems"][0]
 
 
+@in_virtual_time
+async def test_api_server_that_returns_only_briefly_gets_no_reporter_blamed():
+    async with dashboard() as (cluster, snapshot):
+        cluster.reporters["a"].cancel()
+
+        for error, seconds in ((REFUSED, 300), (None, 3), (REFUSED, 100)):
+            answer_reads(cluster, error)
+            await asyncio.sleep(seconds)
+
+        assert snapshot()["problems"] == []
+
+
 @pytest.mark.parametrize("error", [None, ApiError(429, "TooManyRequests", "later")], ids=["quiet", "throttled"])
 @in_virtual_time
 async def test_api_server_that_answers_has_no_outage(error):
