@@ -54,10 +54,12 @@ class Sockets:
             raise SandboxNotRunning(self.namespace, self.name, f"has no running container: {pod.ending}")
         path = f"{pod.path}/{subresource}"
         connection = await self.requests.connection()
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self.requests.timeout_seconds
         failures = 0
         last_error = None
         try:
-            async with asyncio.timeout(self.requests.timeout_seconds):
+            async with asyncio.timeout_at(deadline):
                 while True:
                     try:
                         opening = connection.websocket(path, query, protocols=channels.PROTOCOLS)
@@ -68,7 +70,7 @@ class Sockets:
                             raise self._rejection(error, subresource) from error
                         failures += 1
                         last_error = error
-                        await asyncio.sleep(client_pause(error, failures))
+                        await asyncio.sleep(client_pause(error, failures, deadline - loop.time()))
                     # Before the next try, check that no other Pod has taken the name during the pause.
                     await self.locator.confirm(pod)
         except TimeoutError as error:

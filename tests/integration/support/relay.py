@@ -40,6 +40,10 @@ class Relay:
         """Break the open connections. New connections work."""
         asyncio.run_coroutine_threadsafe(self._disconnect(), self._loop).result(10)
 
+    def refuse_for(self, seconds: float) -> None:
+        """Break the open connections and refuse new ones, like a server that restarts. Return once it listens again."""
+        asyncio.run_coroutine_threadsafe(self._refuse_for(seconds), self._loop).result(seconds + 10)
+
     @contextmanager
     def disconnecting(self, pause_seconds: Callable[[], float]) -> Iterator[list[float]]:
         """Break the connections after each pause during a `with` block. Yield the list of the pauses so far."""
@@ -71,6 +75,12 @@ class Relay:
             with suppress(AttributeError):
                 self._writers.pop().transport.abort()
 
+    async def _refuse_for(self, seconds: float) -> None:
+        self._server.close()
+        await self._disconnect()
+        await asyncio.sleep(seconds)
+        await self._listen()
+
     async def _end(self) -> None:
         self._server.close()
         await self._disconnect()
@@ -80,12 +90,16 @@ class Relay:
         await asyncio.gather(*others, return_exceptions=True)
 
     async def _listen(self) -> None:
-        self._server = await asyncio.start_server(self._connected, "127.0.0.1", 0)
+        self._server = await asyncio.start_server(self._connected, "127.0.0.1", self.port)
         self.port = self._server.sockets[0].getsockname()[1]
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError, asyncio.CancelledError):
-            there = await asyncio.open_connection("127.0.0.1", self._target_port)
+            try:
+                there = await asyncio.open_connection("127.0.0.1", self._target_port)
+            except OSError:
+                writer.transport.abort()  # The client would otherwise wait for a server that is down.
+                return
             self._writers |= {writer, there[1]}
             try:
                 async with asyncio.timeout(self._idle_seconds) as idle:

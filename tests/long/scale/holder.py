@@ -10,6 +10,9 @@ from sandberth import AsyncClient, AsyncSandbox
 IMAGE = "registry.example/agent:1"
 PREFIX = "held"
 ALL_OPEN = "All Sandboxes are open."
+# The default period would make the check take over an hour. With this one, 3,000 Sandboxes cost more writes a second
+# than 20,000 do by default.
+KEEP_ALIVE_SECONDS = 200
 
 
 async def hold(kubeconfig: Path, count: int) -> None:
@@ -23,7 +26,7 @@ async def hold(kubeconfig: Path, count: int) -> None:
         await asyncio.Event().wait()
 
     async with AsyncClient(kubeconfig=kubeconfig) as client:
-        await client.map(keep_open, range(count), IMAGE, limit=count, prefix=PREFIX)
+        await client.map(keep_open, range(count), IMAGE, limit=count, prefix=PREFIX, keep_alive=KEEP_ALIVE_SECONDS)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """Observes keep-alive from the API server's side: in the stored Sandboxes, and in its metrics."""
 
 import asyncio
+import json
 import statistics
 import time
 from datetime import datetime
@@ -49,6 +50,12 @@ async def take_snapshot(admin: Client) -> Snapshot:
     return snapshot
 
 
+async def has_sandbox_been_created(admin: Client) -> bool:
+    """Return whether the client has created a Sandbox."""
+    page = await admin.list(sandbox_path(NAMESPACE), {"limit": 1}, timeout_seconds=None)
+    return bool(json.loads(page)["items"])
+
+
 async def wait_until_renewed(admin: Client, before: Snapshot) -> Snapshot:
     """Return a snapshot in which every remaining Sandbox has been renewed since `before`.
 
@@ -62,7 +69,7 @@ async def wait_until_renewed(admin: Client, before: Snapshot) -> Snapshot:
 
 
 def median_interval_seconds(before: Snapshot, after: Snapshot) -> float:
-    """Return the time between two renewals of a Sandbox. The period must not have changed between the snapshots."""
+    """Return the time between two renewals of a Sandbox."""
     intervals = []
     for uid, each in after.items():
         postponed_by = each.shutdown_time - before[uid].shutdown_time

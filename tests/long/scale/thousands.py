@@ -1,11 +1,12 @@
 """Checks that one client keeps thousands of Sandboxes alive: `python -m tests.long.scale.thousands`.
 
-The client is a process with a member's account and default settings. The operator uses leader election, and is
+The client is a process with a member's account and a keep-alive of 200 s. The operator uses leader election, and is
 restarted when it exits. Pods do not run, so there are no commands. The check fails unless:
 
-1. keep-alive costs at most 100 writes a second,
-2. all Sandboxes are still Running after an outage of the API server, and
-3. all are marked for deletion within ten minutes after the client is killed.
+1. no create fails, although the client's connections are refused for two seconds during its burst,
+2. keep-alive costs at most 100 writes a second,
+3. all Sandboxes are still Running after an outage of the API server, and
+4. all are marked for deletion within two periods after the client is killed.
 
 The cluster is removed at the end. Its logs are kept after a failure.
 """
@@ -22,15 +23,17 @@ from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.lab.burst.tasks import in_background
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support.harness import Program, restart_control_plane
+from tests.integration.support.relay import Relay
 from tests.long.chaos.waiting import until
 from tests.long.running import run_script
 from tests.long.scale import renewals, testbed
 from tests.long.scale.footprint import Footprint, warnings_by_kind
-from tests.long.scale.holder import ALL_OPEN
+from tests.long.scale.holder import ALL_OPEN, KEEP_ALIVE_SECONDS
 from tests.long.scale.scale import print_result
 
 MAX_WRITES_PER_SECOND = 100
-MAX_CLEANUP_SECONDS = 600.0
+MAX_CLEANUP_SECONDS = 2 * KEEP_ALIVE_SECONDS
+BURST_OUTAGE_SECONDS = 2.0
 WRITES_PER_RENEWAL = 2  # The client patches the spec, and the operator then writes the status.
 MEASURED_INTERVALS = 2
 STEP_TIMEOUT_SECONDS = 600.0
@@ -56,20 +59,33 @@ class KeepAliveCheck:
     cluster: LocalCluster
     admin: Client
     client: Program
+    relay: Relay
     open_count: int
-    total_count: int  # This includes the finished Sandboxes.
     misses: list[str] = field(default_factory=list)
 
     async def open_all(self) -> None:
         began = time.monotonic()
         self.client.start()
+        await self._interrupt_burst()
+        # The client exits at the first create that fails.
         async with waiting_for("all Sandboxes to be open"):
             await until(lambda: ALL_OPEN in self.client.log.read_text() or self._has_client_exited(), 1)
         self._require_client()
         print_result(f"{self.open_count:,} Sandboxes until all are open", f"{time.monotonic() - began:.0f} s")
 
+    async def _interrupt_burst(self) -> None:
+        async with waiting_for("the first Sandbox"):
+            while not await renewals.has_sandbox_been_created(self.admin):
+                self._require_client()
+                await asyncio.sleep(0.1)
+        await asyncio.to_thread(self.relay.refuse_for, BURST_OUTAGE_SECONDS)
+        created = len(await renewals.take_snapshot(self.admin))
+        print_result(f"created by the end of an outage of {BURST_OUTAGE_SECONDS:.0f} s", f"{created:,}")
+        if created == self.open_count:
+            self.misses.append("the burst was over before its outage")
+
     async def check_cost(self) -> None:
-        # The first Sandboxes were created in a small namespace, and get its final period only with their next renewal.
+        # A Sandbox's first renewal comes early, so only the later ones show the interval.
         async with waiting_for("two renewals of every Sandbox"):
             opened = await renewals.take_snapshot(self.admin)
             first = await renewals.wait_until_renewed(self.admin, opened)
@@ -77,12 +93,11 @@ class KeepAliveCheck:
         if len(second) != self.open_count:
             raise CheckFailedError(f"only {len(second):,} Sandboxes are left before the outage")
         interval_seconds = renewals.median_interval_seconds(first, second)
-        min_interval_seconds = self.total_count * WRITES_PER_RENEWAL / MAX_WRITES_PER_SECOND
+        min_interval_seconds = self.open_count * WRITES_PER_RENEWAL / MAX_WRITES_PER_SECOND
         print_result("interval of the renewals, p50", f"{interval_seconds:.0f} s")
         if interval_seconds < min_interval_seconds:
             self.misses.append(f"the interval of the renewals is below {min_interval_seconds:.0f} s")
 
-        # Renewals come in waves, as the creates did, so only whole intervals give their average rate.
         window_seconds = MEASURED_INTERVALS * interval_seconds
         rates = await renewals.measure_writes(self.cluster, window_seconds)
         writes_per_second = sum(rates)
@@ -123,10 +138,10 @@ class KeepAliveCheck:
             raise CheckFailedError(f"the client has exited; see {self.client.log}")
 
 
-async def run_check(cluster: LocalCluster, total_count: int, open_count: int, outage_seconds: float) -> None:
+async def run_check(cluster: LocalCluster, open_count: int, outage_seconds: float, cleanup: ExitStack) -> None:
     """Run all steps and print their figures. Raises CheckFailedError."""
     operator = testbed.electing_operator(cluster)
-    client = testbed.member_client(cluster, open_count)
+    client, relay = testbed.member_client(cluster, open_count, cleanup)
     footprints = {"operator": Footprint(operator.program), "client": Footprint(client)}
     samplers = [each.run() for each in footprints.values()]
 
@@ -136,7 +151,7 @@ async def run_check(cluster: LocalCluster, total_count: int, open_count: int, ou
 
     try:
         async with Client(cluster_access(cluster.kubeconfig)) as admin, in_background(operator.run(), *samplers):
-            check = KeepAliveCheck(cluster, admin, client, open_count, total_count)
+            check = KeepAliveCheck(cluster, admin, client, relay, open_count)
             await check.open_all()
             await check.check_cost()
             print_footprints("in the steady state")
@@ -162,18 +177,13 @@ def print_warnings(client: Program) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--sandboxes", type=int, default=3000, help="how many the namespace has")
-    parser.add_argument("--finished", type=int, default=0, help="how many of them are finished, on a small machine")
+    parser.add_argument("--sandboxes", type=int, default=3000, help="how many the client opens")
     parser.add_argument("--outage-seconds", type=float, default=180)
     given = parser.parse_args()
-    if not 0 <= given.finished < given.sandboxes:
-        parser.error("--finished must be at least 0, and less than --sandboxes")
-    open_count = given.sandboxes - given.finished
     try:
         with ExitStack() as cleanup:
-            cluster = testbed.start_cluster(open_count, cleanup)
-            testbed.create_finished(cluster, given.finished)
-            asyncio.run(run_check(cluster, given.sandboxes, open_count, given.outage_seconds))
+            cluster = testbed.start_cluster(given.sandboxes, cleanup)
+            asyncio.run(run_check(cluster, given.sandboxes, given.outage_seconds, cleanup))
     except CheckFailedError as error:
         print(f"FAILED: {error}\nThe logs are in {cluster.directory / 'logs'}")
         return 1

@@ -12,7 +12,9 @@ from sandberth.client.commands.wrapper import WITHDRAWN, Wrapper
 from sandberth.client.errors import ExecError, ExecInterrupted
 from sandberth.kube.api.retries import backoff_seconds
 
-RECONNECT_SECONDS = 120.0  # Counted from the first lost connection since the last progress.
+# Counted from the first lost connection since the last progress. It does not follow the period of keep-alive, because
+# a dead node looks like a broken connection, and its commands would hang for half an hour.
+RECONNECT_SECONDS = 120.0
 # A command may print nothing for hours, so a connection that lasts this long counts as progress, as output does.
 _MIN_STABLE_SECONDS = 5.0
 _MAX_FAILED_FOLLOWERS = 2  # One failure proves nothing, because Kubernetes can drop a follower's last output.

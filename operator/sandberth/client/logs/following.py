@@ -148,8 +148,8 @@ class FollowedLog:
             # 3. Open a new log stream, unless all streams have failed for `retry_seconds`.
             failures += 1
             cause = self._cause_of_end(attempt)
-            pause = client_pause(cause, failures)
             give_up_at = worked_at + self._retry_seconds
+            pause = client_pause(cause, failures, give_up_at - time.monotonic())
             if not attempt.has_worked and time.monotonic() + pause > give_up_at:
                 if not self._was_opened:
                     raise cause

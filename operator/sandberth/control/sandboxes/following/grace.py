@@ -6,6 +6,8 @@ A leader exits when the API server is down, so a new one may follow an outage, d
 from collections.abc import Iterable
 from math import inf
 
+# Sandboxes with a short keep-alive need this, as the default period outlasts such an outage by itself. So it does not
+# follow that period: it is the time that a client needs to reconnect and renew a few thousand Sandboxes.
 _GRACE_SECONDS = 120.0
 # A Sandbox that is overdue for longer gets no grace. So a leader that keeps restarting cannot keep it for ever, and the
 # client's `stop`, which sets a time long ago, acts at once.
