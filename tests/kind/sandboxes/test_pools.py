@@ -1,11 +1,12 @@
 """Tests that a Sandbox behaves the same in a pre-started Pod from a pool (warm) as in a new Pod (cold)."""
 
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 
 from sandberth import ExecTimeout, SandboxEnded
+from sandberth.client.expansion import Escaped
 from tests.kind.driver import GREETING, IMAGE
 from tests.kind.pools import SIZE, ready_pod
 from tests.kind.resources import condition_of
@@ -32,8 +33,9 @@ def test_program_and_exec_see_the_same_environment_variables_after_warm_and_cold
     env = [TOKEN, {"name": "URL", "value": "é:$(TOKEN)"}, {"name": "PYTHONPATH", "value": "$(PYTHONPATH):/more"}]
     script = "trap 'exit 7' TERM; printf '%s\\n' $$$$ \"$@\"; env; grep SigBlk /proc/self/status; sleep 600 & wait"
     args = ["sh", "$(URL)", "$$(URL) $$$(TOKEN) $(a$$b) $($$ $", "$(HOME) $(KUBERNETES_SERVICE_HOST)"]
+    as_in_a_manifest = {"command": ["sh", "-c", Escaped(script)], "args": [Escaped(word) for word in args]}
 
-    warm, cold = warm_and_cold(client, pod, image=IMAGE, command=["sh", "-c", script], args=args, env=env)
+    warm, cold = warm_and_cold(client, pod, image=IMAGE, env=env, **as_in_a_manifest)
 
     assert without_host_name(warm.exec(["env"], check=True).stdout) == without_host_name(cold.exec(["env"]).stdout)
     assert warm.exec(["printenv", "URL"], env={"URL": "$(TOKEN)"}).stdout == "$(TOKEN)\n"
@@ -47,6 +49,20 @@ def test_program_and_exec_see_the_same_environment_variables_after_warm_and_cold
     assert "exit code 7" in condition_of(warm.wait("finished", timeout=60).manifest, "Finished")["message"]
     assert list(warm.logs(follow=True))[:2] == ["1", "é:a$$b"]
     assert without_host_name(warm.logs()) == without_host_name(cold.logs())
+
+
+def test_text_reaches_the_program_and_a_terminal_unchanged_after_warm_and_cold_starts(cluster, namespace, client):
+    pod = ready_pod(cluster, namespace, "OnClaim", image=IMAGE)
+    text = "pa$$word $(HOME) $(KEY) $$(KEY) $"
+    env = {"KEY": "made-up", "TEXT": text}
+    command = ["sh", "-c", 'printf "%s|%s\\n" "$0" "$TEXT"; exec sleep 600']
+
+    for sandbox in warm_and_cold(client, pod, image=IMAGE, command=command, args=[text], env=env):
+        with closing(sandbox.logs(follow=True)) as lines:
+            assert next(lines) == f"{text}|{text}"
+        show = ["sh", "-c", 'test -t 1 && printf "%s|%s" "$0" "$SECRET"', text]
+        with sandbox.process(show, env={"SECRET": text}, tty=True) as process:
+            assert b"".join(chunk.data for chunk in process).decode() == f"{text}|{text}"
 
 
 def test_missing_command_fails_the_same_way_in_warm_and_cold_starts(cluster, namespace, client):
@@ -117,7 +133,7 @@ def test_warm_pod_runs_its_program_before_a_sandbox_takes_the_pod_if_the_pool_is
 @pytest.mark.parametrize(("env", "home"), [({}, "/home/sandberth"), ({"HOME": "/tmp"}, "/tmp")])
 def test_non_root_sandbox_has_the_same_writable_home_in_warm_and_cold_starts(cluster, namespace, client, env, home):
     pod = ready_pod(cluster, namespace, "OnClaim", image=IMAGE, runAs="NonRoot")
-    command = ["sh", "-c", "touch ~/file && echo ~ $0", "$(HOME)"]
+    command = ["sh", "-c", "touch ~/file && echo ~ $0", Escaped("$(HOME)")]
 
     for sandbox in warm_and_cold(client, pod, "finished", image=IMAGE, command=command, env=env, run_as="NonRoot"):
         assert (sandbox.phase, sandbox.logs()) == ("Succeeded", f"{home} {home}\n")

@@ -95,7 +95,17 @@ async def test_error_after_a_forgotten_with_names_it_and_the_form_for_notebooks(
 
 
 @pytest.mark.parametrize(("text", "escaped"), [("pa$$word", "pa$$$$word"), ("$(A)", "$$(A)"), ("$A", "$A")])
-def test_only_a_literal_value_is_escaped_from_the_expansion_of_kubernetes(text, escaped):
-    env = body(**REQUIRED, env={"PLAIN": text, "LITERAL": literal(text)})["spec"]["env"]
+@pytest.mark.parametrize("wrap", [str, literal])
+def test_env_command_and_args_are_escaped_once_with_or_without_literal(text, escaped, wrap):
+    spec = body(**REQUIRED, env={"A": wrap(text)}, command=[wrap(text)], args=iter([wrap(text)]))["spec"]
 
-    assert [each["value"] for each in env] == [text, escaped]
+    assert (spec["env"][0]["value"], spec["command"], spec["args"]) == (escaped, [escaped], [escaped])
+
+
+def test_template_and_env_list_are_escaped_only_by_literal():
+    env = [{"name": "A", "value": "$(B)"}, {"name": "C", "value": literal("$(B)")}]
+
+    from_list = body(**REQUIRED, env=env)["spec"]
+    from_template = body(template={"containers": [{"env": env}]})["spec"]["podTemplate"]["spec"]["containers"][0]
+
+    assert [each["value"] for each in from_list["env"] + from_template["env"]] == ["$(B)", "$$(B)"] * 2
