@@ -17,7 +17,7 @@ def make_tree(root):
         (root / name).touch()
         (root / name).chmod(mode)
     (root / "relative").symlink_to("./sub//a b")
-    (root / "absolute").symlink_to("/usr/bin/nonesuch")
+    (root / "sub/deep/dangling").symlink_to("../../nonesuch")
     (root / "second name").hardlink_to(root / "large")
     os.mkfifo(root / "pipe")
     os.utime(root / "large", (1e9, 1e9))

@@ -60,7 +60,9 @@ COPY = """
 import io, logging, pathlib
 logging.basicConfig()
 from sandberth.client.files import archives
-archives.unpack(io.BytesIO(b"".join(archives.pack(pathlib.Path("source"), "."))), pathlib.Path("copy").absolute())
+unpacker = archives.Unpacker(pathlib.Path("copy").absolute())
+unpacker.extract(io.BytesIO(b"".join(archives.pack(pathlib.Path("source"), "."))))
+unpacker.commit()
 """
 
 
@@ -172,7 +174,7 @@ def test_download_on_windows_rejects_device_names_and_backslash_paths(tmp_path, 
     archive = folder.tobuf() + tarfile.TarInfo("./console.txt").tobuf() + tarfile.TarInfo(f"./{name}").tobuf()
 
     with pytest.raises(FileError, match="not a valid file name on Windows"):
-        archives.unpack(io.BytesIO(archive + bytes(1024)), tmp_path / "copy")
+        archives.Unpacker(tmp_path / "copy").extract(io.BytesIO(archive + bytes(1024)))
 
     assert [path.name for path in (tmp_path / "copy").iterdir()] == ["console.txt"]
 

@@ -146,7 +146,10 @@ class AsyncFiles:
     async def download(
         self, source: AnyPath, destination: AnyPath = ".", *, user: User = None, timeout: Timeout = None
     ) -> None:
-        """Copy a file or folder out of the Sandbox, by the rules of `upload`. Only `destination` is written to."""
+        """Copy a file or folder out of the Sandbox, by the rules of `upload`. Only `destination` is written to.
+
+        Links that lead out of the copy are left out. Existing files are replaced only once everything has arrived.
+        """
         target = download_target(source, destination)
         is_new = not os.path.lexists(target)  # noqa: ASYNC240
         for tries in range(1, _MAX_DOWNLOAD_TRIES + 1):

@@ -94,11 +94,36 @@ async def test_download_starts_again_if_a_file_shrinks(sandbox, results, interce
 
 
 @pytest.mark.usefixtures("results")
-async def test_download_fails_if_a_file_shrinks_in_every_try(sandbox, intercept):
+@pytest.mark.parametrize("before", [{}, {"log": b"the last good copy"}], ids=["new", "existing"])
+async def test_download_fails_and_changes_nothing_if_a_file_shrinks_in_every_try(sandbox, intercept, before):
+    for name, content in before.items():
+        Path(name).write_bytes(content)
     intercept("tar", f"truncate -s {len(CONTENT)} log; {meanwhile(': >log')}")
 
     with pytest.raises(FileError, match="shorter than its stated size"):
         await sandbox.files.download("results/log")
+
+    assert contents(".") == before
+
+
+@pytest.mark.usefixtures("results")
+async def test_download_of_an_unreadable_file_gives_the_reason_and_not_its_empty_archive(sandbox, intercept):
+    empty_archive = "head -c 5120 /dev/zero; sleep 0.2; head -c 5120 /dev/zero"
+    intercept("tar", f"{empty_archive}; echo 'tar: log: Permission denied' >&2; exit 2")
+
+    with pytest.raises(PermissionDenied):
+        await sandbox.files.download("results/log")
+
+
+async def test_download_leaves_out_links_that_lead_out_and_warns_once(sandbox, results, caplog):
+    links = {"absolute": "/etc/passwd", "up": "../key", "self": ".", "detour": "self/../key", "inside": "log"}
+    for name, text in links.items():
+        (results / name).symlink_to(text)
+
+    await sandbox.files.download("results", "copy")
+
+    assert {path.name for path in Path("copy").iterdir() if path.is_symlink()} == {"self", "inside"}
+    assert sum("left out: 3" in message for message in caplog.messages) == 1
 
 
 @pytest.mark.usefixtures("results")

@@ -1,6 +1,7 @@
 """Tests that a tar archive preserves a folder, and that unpacking never writes outside the target folder."""
 
 import io
+import os
 import tarfile
 import tempfile
 from contextlib import suppress
@@ -11,7 +12,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from sandberth import FileError
-from sandberth.client.files.archives import pack, unpack
+from sandberth.client.files.archives import Unpacker, pack
 from tests.support.trees import describe, make_tree
 
 FILE = tarfile.REGTYPE
@@ -31,6 +32,12 @@ def archive(*entries):
         info.size = 512 if kind == FILE else 0
         content += info.tobuf(tarfile.GNU_FORMAT) + b"x" * info.size
     return content + bytes(1024)
+
+
+def unpack(stream, target):
+    unpacker = Unpacker(target)
+    unpacker.extract(stream)
+    unpacker.commit()
 
 
 def test_folder_is_unchanged_after_packing_it_as_tar_and_unpacking_it_even_over_an_existing_copy(tmp_path):
@@ -69,6 +76,9 @@ def test_unpacking_a_tar_archive_never_changes_files_outside_the_target_folder(e
 
         del before["target"]
         assert {name: facts for name, facts in describe(root).items() if not name.startswith("target")} == before
+        assert all(
+            Path(os.path.realpath(path)).is_relative_to(root.resolve() / "target") for path in root.glob("target/*")
+        )
 
 
 def test_unpacking_a_tar_archive_drops_setuid_and_setgid_bits(tmp_path):
@@ -95,3 +105,25 @@ def test_unpacking_an_invalid_tar_archive_fails_and_keeps_the_existing_destinati
         unpack(io.BytesIO(content), tmp_path / "file")
 
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
+
+
+def test_hard_link_to_a_symlink_is_judged_in_its_own_folder(tmp_path):
+    entries = [
+        (FOLDER, ".", ""),
+        (FOLDER, "./a", ""),
+        (LINK, "./a/inside", "../key"),
+        (HARD, "./outside", "./a/inside"),
+    ]
+
+    unpack(io.BytesIO(archive(*entries)), tmp_path / "copy")
+
+    assert [path.name for path in tmp_path.rglob("*") if path.is_symlink()] == ["inside"]
+
+
+def test_users_own_link_stays_but_no_new_link_leads_through_it(tmp_path):
+    (tmp_path / "python").symlink_to("/usr/bin/python3")
+    entries = [(FOLDER, ".", ""), (LINK, "./result", "python"), (LINK, "./python", "/usr/bin/python3")]
+
+    unpack(io.BytesIO(archive(*entries)), tmp_path)
+
+    assert [path.name for path in tmp_path.iterdir()] == ["python"]
