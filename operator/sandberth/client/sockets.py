@@ -9,6 +9,7 @@ from http import HTTPStatus
 from sandberth.client import channels
 from sandberth.client.errors import SandboxNotRunning
 from sandberth.client.locating import LocatedPod, Locator
+from sandberth.client.outages import is_outage
 from sandberth.client.rejections import translate_pod_error
 from sandberth.client.requests import SandboxApi
 from sandberth.core.errors import SandberthError
@@ -17,10 +18,12 @@ from sandberth.kube.api.retries import client_pause
 from sandberth.kube.api.websocket import PingingWebSocket
 
 _BUSY_CODES = frozenset({429, 503})
+# A kubelet that has just restarted knows no Pods. From Kubernetes 1.36 on, its plain-text 404 answers the handshake.
+_POD_UNKNOWN_TO_KUBELET = "pod does not exist"
 
 
 class NodeError(SandboxNotRunning):
-    """The API server has answered 500, which can mean a stopped container or a kubelet that it cannot reach."""
+    """The node has not served a request, which can mean a stopped container or a kubelet that is down or starting."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +50,13 @@ class Sockets:
         return socket
 
     async def open(
-        self, stack: AsyncExitStack, pod: LocatedPod, subresource: str, query: Sequence[tuple[str, str]]
+        self,
+        stack: AsyncExitStack,
+        pod: LocatedPod,
+        subresource: str,
+        query: Sequence[tuple[str, str]],
+        *,
+        is_repeatable: bool = True,
     ) -> PingingWebSocket:
         """Open a websocket that closes with `stack`. Retry a busy or absent server, but not a lost response."""
         if pod.ending:
@@ -66,7 +75,9 @@ class Sockets:
                         return await stack.enter_async_context(opening)
                     except (ApiError, NotConnected) as error:
                         self.requests.outages.record(error)
-                        if isinstance(error, ApiError) and not self._is_worth_retrying(error):
+                        if isinstance(error, ApiError) and not self._is_worth_retrying(
+                            error, is_repeatable=is_repeatable
+                        ):
                             raise self._rejection(error, subresource) from error
                         failures += 1
                         last_error = error
@@ -86,14 +97,22 @@ class Sockets:
             if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND} or error.node_lacks_address:
                 raise self._rejection(error, subresource) from error
 
-    def _is_worth_retrying(self, error: ApiError) -> bool:
+    def _is_worth_retrying(self, error: ApiError, *, is_repeatable: bool) -> bool:
+        if is_outage(error) and not is_repeatable:
+            return False  # A proxy also answers 503 if its connection broke after it had passed the request on.
         return error.status in _BUSY_CODES or self.requests.outages.may_explain(error)
 
     def _rejection(self, error: ApiError, subresource: str) -> SandberthError:
-        if error.status == HTTPStatus.INTERNAL_SERVER_ERROR and not error.node_lacks_address:
+        if _is_from_node(error):
             text = "has no running container, or its node does not respond"
             return NodeError(self.namespace, self.name, text, message=error.message)
         translated = self.requests.translate_error(
             error, "create and get", f"pods/{subresource}", self.namespace, self.name
         )
         return translate_pod_error(translated, self.namespace, self.name)
+
+
+def _is_from_node(error: ApiError) -> bool:
+    if error.status == HTTPStatus.NOT_FOUND:
+        return not error.reason and _POD_UNKNOWN_TO_KUBELET in error.message
+    return error.status == HTTPStatus.INTERNAL_SERVER_ERROR and not error.node_lacks_address

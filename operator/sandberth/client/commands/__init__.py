@@ -59,6 +59,7 @@ The other files:
     arguments.py    validates the arguments of `exec` and `process`
     direct.py       drives a program without the wrapper: in an image without a shell, or for `attach`
     frames.py       encodes input for the listener
+    handover.py     passes variables to a command with a terminal
     podspec.py      reads what the wrapper must know from the Pod's spec
     state.py        holds the unread output and the result
 """
