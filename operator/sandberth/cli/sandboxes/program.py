@@ -4,6 +4,7 @@ import os
 import re
 from collections.abc import Sequence
 from importlib.util import find_spec
+from itertools import zip_longest
 from typing import Annotated, Any
 
 import typer
@@ -16,8 +17,14 @@ Env = Annotated[
     list[str] | None,
     typer.Option("--env", "-e", metavar="NAME=VALUE", help="A variable; NAME alone passes yours. Repeatable."),
 ]
-# Misplacing one of these leaves a Sandbox less isolated than intended. Others, such as --quiet, are too common to warn.
-_ISOLATION_OPTIONS = frozenset({"--network", "--run-as", "--runtime-class", "--runtime"})
+# Misplacing one of these leaves a Sandbox less isolated than intended. Each has the values with which it can only be
+# meant for Sandberth. Others, such as those of `--network host` or `--runtime nodejs`, may be the program's own.
+_ISOLATION_OPTIONS = {
+    "--network": re.compile("open|internet|isolated|none", re.IGNORECASE),
+    "--run-as": re.compile("root|alwaysroot|nonroot", re.IGNORECASE),
+    "--runtime": re.compile(".*(gvisor|runsc|kata).*", re.IGNORECASE),
+    "--runtime-class": re.compile(".*", re.DOTALL),
+}
 
 
 class ProgramCommand(Command):
@@ -31,18 +38,25 @@ class ProgramCommand(Command):
         command = self.make_parser(ctx).parse_args(args[:])[0].get("command")
         ctx.allow_interspersed_args = not command or command[0].startswith("-")
         if command and not ctx.allow_interspersed_args and not ctx.resilient_parsing:
-            self._warn_of_misplaced_options(command)
+            before_command = args[: -len(command)]
+            if "--" not in before_command:
+                self._check_misplaced_options(ctx, command)
         return super().parse_args(ctx, args)
 
-    def _warn_of_misplaced_options(self, command: Sequence[str]) -> None:
+    def _check_misplaced_options(self, ctx: Any, command: Sequence[str]) -> None:
+        """Refuse an isolation option in the command if it is clearly meant for the Sandbox, and warn of others."""
         own = {option for parameter in self.params for option in parameter.opts}
-        passed = {word.partition("=")[0] for word in command}
-        for option in sorted(_ISOLATION_OPTIONS & own & passed):
-            typer.echo(
-                f"sandberth: {option} is passed to the program and does not apply to the Sandbox; "
-                "move it before the image, or put -- before the command if that is intended",
-                err=True,
+        for word, next_word in zip_longest(command, command[1:], fillvalue=""):
+            option, equals, value = word.partition("=")
+            if option not in own or option not in _ISOLATION_OPTIONS:
+                continue
+            problem = (
+                f"{option} after the command goes to the program, and does not apply to the Sandbox; "
+                "move it before the image, or put -- before the command if that is intended"
             )
+            if _ISOLATION_OPTIONS[option].fullmatch(value if equals else next_word):
+                raise typer.BadParameter(problem, ctx)
+            typer.echo(f"sandberth: {problem}", err=True)
 
 
 def usable_tty(*, stdin: bool, tty: bool) -> bool:

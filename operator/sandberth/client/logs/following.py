@@ -92,11 +92,15 @@ async def confirmed_stream(
         await cancel(*checks)
 
 
+def _warn_of_gap() -> None:
+    LOG.warning("the node rotated the log while it was followed, so some output may be missing")
+
+
 class FollowedLog:
     """The log at `path`, with the query `params`.
 
     `pod` is the Pod's current body. `read_pod` reads it again, and returns None once it is gone. `confirm` raises once
-    another Pod has its name.
+    another Pod has its name. `on_gap` is called when the log cannot be resumed where it broke off.
     """
 
     def __init__(
@@ -109,12 +113,14 @@ class FollowedLog:
         read_pod: Callable[[], Awaitable[Mapping[str, Any] | None]],
         confirm: Confirm,
         retry_seconds: float,
+        on_gap: Callable[[], None] | None = None,
     ) -> None:
         self._connection = connection
         self._path = path
         self._read_pod = read_pod
         self._confirm = confirm
         self._retry_seconds = retry_seconds
+        self._on_gap = on_gap or _warn_of_gap
         self._container_name = str(params.get("container") or pod["spec"]["containers"][0]["name"])
         self._pod_uid = pod["metadata"]["uid"]
         self._initial_restart_count = self._container_status(pod).get("restartCount", 0)
@@ -187,7 +193,7 @@ class FollowedLog:
                     output = self._position.advance(chunk)
                     if output:
                         if self._position.gaps > gaps_before and not attempt.has_output:
-                            LOG.warning("the node rotated the log while it was followed, so some output may be missing")
+                            self._on_gap()
                         attempt.has_output = True
                         yield output
                     # Any data ends the silence, except the error message with which a kubelet may end the stream.

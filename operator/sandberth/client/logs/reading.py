@@ -2,7 +2,7 @@
 
 import logging
 import math
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from functools import partial
 
@@ -31,9 +31,11 @@ class Logs:
         tail: int | None,
         timestamps: bool,
         since_seconds: float | None = None,
+        on_gap: Callable[[], None] | None = None,
     ) -> None:
         self._requests = requests
         self._locator = locator
+        self._on_gap = on_gap
         self._namespace = sandbox.namespace
         self._name = sandbox.name
         container = sandbox.container if container is None else container
@@ -131,5 +133,6 @@ class Logs:
             read_pod=lambda: self._locator.body_of(pod),
             confirm=confirm,
             retry_seconds=self._requests.timeout_seconds,
+            on_gap=self._on_gap,
         )
         return log.chunks()

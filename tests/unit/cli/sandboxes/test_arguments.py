@@ -1,7 +1,8 @@
 """Tests how the CLI parses sizes, paths, ports and commands."""
 
 import os
-from contextlib import suppress
+from contextlib import ExitStack, nullcontext, redirect_stderr, redirect_stdout, suppress
+from pathlib import Path
 
 import pytest
 import typer
@@ -123,6 +124,11 @@ def test_run_command_separates_its_own_options_from_those_of_the_container_comma
         ("run -d --ttl= image", "not a duration"),
         ("run --memory-limit 256m image", "at least --memory, which is 512Mi"),
         ("run --pull sometimes image", "must be Always, IfNotPresent or Never"),
+        ("run image app --network Isolated", "move it before the image"),
+        ("run image app --network=none", "move it before the image"),
+        ("run image app --run-as nonroot", "move it before the image"),
+        ("run image app --runtime runsc", "move it before the image"),
+        ("run image app --runtime-class any", "move it before the image"),
         ("exec -w work box ls", "absolute"),
         ("cp a b", "exactly one"),
         ("cp a:x b:y", "exactly one"),
@@ -211,8 +217,9 @@ def test_run_command_takes_runtime_and_pull_policy_as_kubectl_and_docker_spell_t
     [
         *((f"--network {each.lower()} image app", each, False) for each in Network),
         ("--network none image app", "Isolated", False),
-        ("image app --network Isolated", None, True),
-        ("image app --run-as=NonRoot", None, True),
+        ("image app --network host", None, True),
+        ("image app --runtime=nodejs", None, True),
+        ("-- image app --runtime-class gvisor", None, False),
         ("image -- app --network Isolated", None, False),
         ("image app --quiet", None, False),
     ],
@@ -227,6 +234,45 @@ def test_run_command_applies_an_isolation_option_or_warns_that_the_program_gets_
     assert result.exit_code == 0
     assert seen.get("network") == network
     assert ("does not apply to the Sandbox" in result.stderr) is warns
+
+
+@pytest.fixture
+def streams(tmp_path):
+    """Open files of each kind that a shell can give a command as its output."""
+    with ExitStack() as stack:
+        ends = {"pipe": os.pipe(), "other pipe": os.pipe(), "terminal": os.openpty()}
+        found = {"null": stack.enter_context(Path(os.devnull).open("w"))}
+        for name, (reading, writing) in ends.items():
+            stack.callback(os.close, reading)
+            found[name] = stack.enter_context(os.fdopen(writing, "w"))
+        for name in ("file", "other file"):
+            found[name] = stack.enter_context((tmp_path / name).open("w"))
+        yield found
+
+
+@pytest.mark.parametrize(
+    ("options", "stdout", "stderr", "starts"),
+    [
+        ("", "file", "terminal", False),
+        ("", "file", "pipe", False),
+        ("", "file", "other file", False),
+        ("", "pipe", "terminal", False),
+        ("", "file", "file", True),
+        ("", "pipe", "other pipe", True),
+        ("", "null", "terminal", True),
+        ("", "terminal", "terminal", True),
+        *((option, "file", "terminal", True) for option in ("--exec", "--workdir=/tmp", "--detach", "--tty")),
+    ],
+)
+def test_run_command_refuses_to_pass_off_the_log_as_data(monkeypatch, streams, *, options, stdout, stderr, starts):
+    started = []
+    monkeypatch.setattr(run, "with_client", lambda *_, **__: started.append(True))
+    outcome = nullcontext() if starts else pytest.raises(typer.BadParameter, match=r"--exec .* 2>&1")
+
+    with redirect_stdout(streams[stdout]), redirect_stderr(streams[stderr]), outcome:
+        app(["run", *options.split(), "image", "app"], standalone_mode=False)
+
+    assert bool(started) is starts
 
 
 def test_reference_puts_options_before_the_command():

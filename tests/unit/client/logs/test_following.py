@@ -2,7 +2,7 @@
 
 import asyncio
 from datetime import timedelta
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -168,6 +168,14 @@ async def test_followed_log_ends_without_an_error_if_the_pod_is_deleted_just_aft
 async def test_followed_log_warns_if_the_log_was_rotated_while_the_client_was_reconnecting(follow, log, caplog):
     assert await follow(RUNNING, log(ONE, then="reset"), RUNNING, log(THREE), NOT_FOUND) == b"1\n3\n"
     assert "some output may be missing" in caplog.text
+
+
+async def test_followed_log_tells_the_caller_of_a_gap(follow, log):
+    on_gap = Mock()
+
+    await follow(RUNNING, log(ONE, then="reset"), RUNNING, log(THREE), NOT_FOUND, on_gap=on_gap)
+
+    on_gap.assert_called_once_with()
 
 
 @pytest.mark.parametrize("later", [NOT_FOUND, a_pod(uid="p-2"), a_pod(restarts=2)])

@@ -5,7 +5,7 @@ import logging
 from contextlib import AsyncExitStack, aclosing, suppress
 
 from sandberth.cli.sandboxes.shell import streams
-from sandberth.client import AsyncProcess, AsyncSandbox, ExecError, Exit, SandboxNotRunning
+from sandberth.client import AsyncProcess, AsyncSandbox, ExecError, Exit, SandberthError, SandboxNotRunning
 from sandberth.client.tasks import cancel
 from sandberth.kube.api.errors import NO_NODE_ADDRESS
 
@@ -19,7 +19,8 @@ _LISTEN_SECONDS = 0.2
 async def follow_program(sandbox: AsyncSandbox, *, stdin: bool, tty: bool) -> Exit:
     """Print all output of the Sandbox's main process, and return how the process ended.
 
-    The output comes from the log, because the program starts before anyone can attach.
+    The output comes from the log, because the program starts before anyone can attach. Raises SandberthError at
+    the end if the log had a gap.
     """
     async with AsyncExitStack() as stack:
         process = None
@@ -38,7 +39,7 @@ async def follow_program(sandbox: AsyncSandbox, *, stdin: bool, tty: bool) -> Ex
 
 async def _follow_log(sandbox: AsyncSandbox) -> Exit:
     try:
-        await _show_log(sandbox)
+        has_gap = await _show_log(sandbox)
     except SandboxNotRunning as error:
         if error.message == NO_NODE_ADDRESS:
             raise
@@ -47,17 +48,26 @@ async def _follow_log(sandbox: AsyncSandbox) -> Exit:
             return await sandbox.wait_exit(timeout=_EXIT_SECONDS)
         except TimeoutError:
             raise error from None
-    return await sandbox.wait_exit()
+    ended = await sandbox.wait_exit()
+    if has_gap:
+        raise SandberthError(
+            f"the program exited with code {ended.code}, but the node rotated its log before all of it was read, "
+            "so the output has a gap; --exec loses none"
+        )
+    return ended
 
 
-async def _show_log(sandbox: AsyncSandbox) -> None:
+async def _show_log(sandbox: AsyncSandbox) -> bool:
+    """Print the log until its container ends, and return whether a gap in it was seen."""
     stored = 0
-    async with aclosing(sandbox.log_bytes(follow=True)) as chunks:
+    gap = asyncio.Event()
+    async with aclosing(sandbox.log_bytes(follow=True, on_gap=gap.set)) as chunks:
         async for chunk in chunks:
             stored += len(chunk) + chunk.count(b"\n") * _LINE_PREFIX_BYTES
             await streams.write(chunk)
-    if stored >= _ROTATION_BYTES:
+    if stored >= _ROTATION_BYTES and not gap.is_set():
         LOG.warning("nodes rotate a log of this size, so some output may be missing; --exec loses none")
+    return gap.is_set()
 
 
 async def _show_terminal(sandbox: AsyncSandbox, process: AsyncProcess, *, stdin: bool) -> Exit:

@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from sandberth.cli.sandboxes.shell import following, streams
-from sandberth.client import AsyncProcess, SandboxFailed
+from sandberth.client import AsyncProcess, SandberthError, SandboxFailed
 from sandberth.client.exitwaiting import wait_for_exit
 from tests.support.ended_pods import an_ended_pod, locator_of
 
@@ -20,8 +20,10 @@ def no_input(monkeypatch):
     monkeypatch.setattr(streams, "sending_input", lambda *_, **__: nullcontext())
 
 
-def a_sandbox_that_ends(code, reason):
-    async def log_bytes(**_):
+def a_sandbox_that_ends(code, reason, *, has_gap=False):
+    async def log_bytes(on_gap=None, **_):
+        if has_gap:
+            on_gap()
         yield b""
 
     process = MagicMock(AsyncProcess, is_over=False)
@@ -40,3 +42,8 @@ async def test_run_command_returns_255_if_the_program_exits_with_it(stdin, tty):
     ended = await following.follow_program(a_sandbox_that_ends(255, "Error"), stdin=stdin, tty=tty)
 
     assert ended.code == 255
+
+
+async def test_run_command_fails_after_a_successful_program_if_its_log_had_a_gap():
+    with pytest.raises(SandberthError, match=r"exited with code 0.*gap"):
+        await following.follow_program(a_sandbox_that_ends(0, "Completed", has_gap=True), stdin=False, tty=False)
