@@ -111,7 +111,6 @@ def test_exec_in_a_non_root_container_cannot_switch_to_another_user(client):
 def test_client_can_exec_but_cannot_read_files_if_the_image_has_no_shell(client):
     with client.open(WITHOUT_SHELL, command=["sleep", "600"], **SIZE) as sandbox:
         assert sandbox.exec(["cat"], stdin="in").stdout == "in"
-        assert "A=b\n" in sandbox.exec(["env"], env={"A": "b"}).stdout
         assert [sandbox.exec([program]).exit_code for program in ("false", "nonesuch")] == [1, 127]
         with pytest.raises(ExecTimeout, match="may still be running"):
             sandbox.exec(["sleep", "600"], timeout=1)

@@ -27,7 +27,7 @@ def test_folder_is_unchanged_after_upload_to_a_sandbox_and_download(sandbox, tmp
     assert describe(tmp_path / "new/back") == describe(source)
     assert [each.name for each in sandbox.files.list("/tmp/мои files/sub")] == sorted([*NAMES, "deep"])
     listed = {each.name: each for each in sandbox.files.list("/tmp/мои files")}
-    assert (listed["program"].mode, listed["absolute"].kind, listed["sub"].kind) == (0o755, "link", "folder")
+    assert (listed["program"].mode, listed["relative"].kind, listed["sub"].kind) == (0o755, "link", "folder")
     assert (listed["large"].size, listed["large"].modified.timestamp()) == (3_012_000, 1e9)
     assert sandbox.files.list("/tmp/мои files/empty folder") == []
 

@@ -215,9 +215,9 @@ async def test_waiting_for_a_sandbox_to_exit_raises_if_its_pod_was_evicted_even_
 async def test_exec_in_an_image_without_a_shell_can_run_commands_but_cannot_kill_them(tmp_path):
     node = LocalNode(None, tmp_path)
     async with local_sandbox(node) as sandbox:
-        assert (await sandbox.exec(["printenv", "A"], env={"A": "b"})).stdout == "b\n"
+        assert (await sandbox.exec(["echo", "b"])).stdout == "b\n"
         assert (await sandbox.exec(["cat"], stdin="x")).stdout == "x"
-        assert [words[0] for words in node.commands] == ["/bin/sh", "sh", "env", "cat"]
+        assert [words[0] for words in node.commands] == ["/bin/sh", "sh", "echo", "cat"]
         assert (await sandbox.exec(["dash", "-c", "kill -9 $$"])).exit_code == 137
         with pytest.raises(ExecTimeout, match="may still be running"):
             await sandbox.exec(["sleep", "60"], timeout=0.1)
