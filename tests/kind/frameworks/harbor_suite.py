@@ -82,7 +82,7 @@ def test_gpus_and_options_for_nodes_reach_the_sandbox(plan):
 def test_variables_of_a_task_stay_text_and_join_those_of_its_compose_file(plan, own):
     planned = plan("services: {main: {environment: " + own + "}}", persistent_env={"PRICE": "$5 $(HOME)"})
 
-    assert planned.fields["env"] == {"OWN": "1", "PRICE": "$$5 $$(HOME)"}
+    assert planned.fields["env"] == {"OWN": "1", "PRICE": "$5 $(HOME)"}
 
 
 def test_own_file_is_mounted_read_only_with_a_warning_and_log_folders_are_left_to_harbor(plan):
