@@ -370,13 +370,13 @@ class Lifecycle(RuleBasedStateMachine):
         self.report(running)
 
     @precondition(lambda self: self.is_running() and not self.is_deleting())
-    @rule(code=CODES, seconds=st.sampled_from([1, 2, 60]), is_drained=st.booleans(), operator_looks=st.booleans())
+    @rule(code=CODES, seconds=st.sampled_from([1, 60, 61]), is_drained=st.booleans(), operator_looks=st.booleans())
     def report_end_after_deletion(self, code, seconds, is_drained, operator_looks):
         """The program ends by itself, the Pod is deleted some seconds later, and only then the kubelet reports."""
         self.change_metadata(**kubelet.deletion(seconds))
         if operator_looks:
             self.reconcile(1, 1)
-        if seconds > 1 and not self.is_restarted_after(code):
+        if seconds > 60 and not self.is_restarted_after(code):
             self.life.result = "Failed" if code else "Succeeded"
         self.stop(code, conditions=kubelet.disrupted("EvictionByEvictionAPI") * is_drained)
 
@@ -552,8 +552,8 @@ def test_promises_hold_when_the_pod_no_longer_shows_that_it_ran(kind, error, ste
     ("kind", "step", "phase", "pods"),
     [
         ("cold", ("lose_container",), "Starting", 2),
-        ("cold", ("report_end_after_deletion", 0, 2, True, True), "Succeeded", 1),
-        ("cold", ("report_end_after_deletion", 143, 2, False, False), "Failed", 1),
+        ("cold", ("report_end_after_deletion", 0, 61, True, True), "Succeeded", 1),
+        ("cold", ("report_end_after_deletion", 143, 61, False, False), "Failed", 1),
         ("cold", ("report_end_after_deletion", 0, 1, False, True), "Starting", 2),
         ("init", ("report_end_after_deletion", 0, 60, False, True), "Starting", 2),
         ("cold", ("report_stop_after_forced_delete", 0), "Starting", 2),

@@ -47,7 +47,7 @@ def live_one_cycle(objects, namespace):
     reaches("suspended", "Pending")
     change("suspended", suspended=False)
     reaches("suspended", "Running")
-    reaches("expired", "Succeeded")
+    reaches("expired", "Failed")
     objects.delete_all(names.SANDBOXPOOL_KIND, namespace)
     objects.delete_all(KIND, namespace)
 

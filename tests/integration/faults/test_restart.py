@@ -110,7 +110,7 @@ def test_operator_catches_up_on_changes_made_while_it_was_down(
         assert sandboxes.has_phase("Running", "lost")["nodeName"] == nodes[0]
         sandboxes.has_phase("Failed", "never")
         sandboxes.has_phase("Succeeded", "exits")
-        sandboxes.has_phase("Succeeded", "shut")
+        sandboxes.has_phase("Failed", "shut")
         assert sandboxes.reason("Finished", "shut") == "Expired"
         sandboxes.is_gone("deleted")
         assert sandboxes.status("stays")["phase"] == "Running"

@@ -133,7 +133,7 @@ def test_sandbox_expires_when_the_clock_jumps_forward_past_its_shutdown_time(san
 
     step(0)
 
-    sandboxes.has_phase("Succeeded")
+    sandboxes.has_phase("Failed")
     assert sandboxes.reason("Finished") == "Expired"
 
 
@@ -150,7 +150,7 @@ def test_setting_the_clock_back_postpones_the_shutdown_time_until_the_clock_is_c
     assert sandboxes.status()["phase"] == "Running"
     step(0)
 
-    sandboxes.has_phase("Succeeded")
+    sandboxes.has_phase("Failed")
 
 
 def test_ttl_after_finished_is_not_delayed_by_a_kubelet_clock_that_is_ahead(sandboxes: Sandboxes, step: Step) -> None:

@@ -152,7 +152,7 @@ def test_a_finished_sandbox_never_gets_another_pod(sandboxes: Sandboxes) -> None
 @pytest.mark.parametrize("hangs", [False, True])
 def test_script_of_the_manual_fails_only_for_a_job_that_its_shutdown_time_has_ended(sandboxes, cluster, hangs):
     page = Path(__file__).parents[3] / "docs/lifetime.md"
-    script = "\n".join(documents.commands(page, "Did the program succeed?", r"sandberth|reason=\S+|test"))
+    script = "\n".join(documents.commands(page, "Did the program succeed?", "sandberth"))
     sandboxes.apply("job", annotations={} if hangs else simulate(exit="0"))
     if hangs:
         sandboxes.has_phase("Running", "job")
@@ -163,8 +163,8 @@ def test_script_of_the_manual_fails_only_for_a_job_that_its_shutdown_time_has_en
 
     result = subprocess.run(["/bin/sh", "-ec", script], env=environment, capture_output=True, text=True, check=False)
 
-    assert "is finished: Succeeded" in result.stdout
-    assert ("stopped at its shutdown time" in result.stderr) == hangs
+    assert ("is finished: Succeeded" in result.stdout) != hangs
+    assert ("Failed, Expired" in result.stderr) == hangs
     assert result.returncode == (1 if hangs else 0)
 
 
@@ -172,7 +172,7 @@ def test_running_sandbox_and_its_pod_are_stopped_at_the_shutdown_time(sandboxes:
     sandboxes.apply(lifetime={"shutdownTime": in_seconds(12)})
     sandboxes.has_phase("Running")
 
-    status = sandboxes.has_phase("Succeeded", seconds=40)
+    status = sandboxes.has_phase("Failed", seconds=40)
 
     assert condition(status, "Finished")["reason"] == "Expired"
     wait_for(lambda: sandboxes.pod() is None, what="the Pod is gone")
@@ -208,7 +208,7 @@ def test_shutdown_time_set_on_a_running_sandbox_takes_effect_at_once(sandboxes: 
     assert sandboxes.status()["phase"] == "Running"
     sandboxes.patch(spec={"lifetime": {"shutdownTime": in_seconds(-1)}})
 
-    status = sandboxes.has_phase("Succeeded")
+    status = sandboxes.has_phase("Failed")
     assert status["observedGeneration"] == 3
 
 

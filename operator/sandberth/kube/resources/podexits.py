@@ -6,8 +6,9 @@ import msgspec
 
 from sandberth.kube.resources.podmodel import ContainerSpec, ExitCodes, Pod, Terminated
 
-# Both times are cut to whole seconds, and they come from the clocks of different machines.
-_CLOCK_MARGIN_SECONDS = 1
+# The time of an exit comes from the node's clock, and that of a deletion from the API server's. If the node is 5 s
+# behind, a program that a drain has stopped seems to have ended 5 s before the drain.
+_CLOCK_MARGIN_SECONDS = 60
 
 
 class FinalExit(msgspec.Struct, frozen=True):

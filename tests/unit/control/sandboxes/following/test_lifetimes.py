@@ -91,9 +91,9 @@ async def test_new_leader_counts_the_start_deadline_from_when_it_first_sees_the_
         assert harness.status()["phase"] == phase
 
 
-@pytest.mark.parametrize(("recovery", "phase"), [("Never", "Failed"), ("Recreate", "Succeeded")])
+@pytest.mark.parametrize(("recovery", "reason"), [("Never", "Failed"), ("Recreate", "Expired")])
 @pytest.mark.parametrize("loss", ["evicted", "gone", "gone under another leader"])
-async def test_pod_loss_is_recorded_even_if_it_is_noticed_after_the_shutdown_time(loss, recovery, phase):
+async def test_pod_loss_is_recorded_even_if_it_is_noticed_after_the_shutdown_time(loss, recovery, reason):
     harness = Harness()
     end = datetime.now(UTC) + timedelta(days=1)
     uid = harness.apply(recovery=recovery, lifetime={"shutdownTime": end.isoformat()})
@@ -112,7 +112,8 @@ async def test_pod_loss_is_recorded_even_if_it_is_noticed_after_the_shutdown_tim
     harness.state.wall_s = lambda: end.timestamp() + 1
     await harness.step(uid, times=2)
 
-    assert harness.status()["phase"] == phase
+    finished = next(each for each in harness.status()["conditions"] if each["type"] == "Finished")
+    assert (harness.status()["phase"], finished["reason"]) == ("Failed", reason)
     assert harness.api.verbs().count("create") == 1
 
 

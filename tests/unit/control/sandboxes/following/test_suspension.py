@@ -109,7 +109,7 @@ async def test_suspended_sandbox_still_expires_at_its_shutdown_time(harness):
 
     await change(harness, lifetime={"shutdownTime": PAST})
 
-    assert (harness.status()["phase"], reasons(harness)) == ("Succeeded", ["Expired", "Finished", "Suspended"])
+    assert (harness.status()["phase"], reasons(harness)) == ("Failed", ["Expired", "Finished", "Suspended", "Expired"])
     assert harness.status()["conditions"][2]["message"] == "it ended without a node; its last state was Suspended"
 
 

@@ -121,13 +121,13 @@ async def test_exit_before_the_sidecar_does_not_count_if_the_kubelet_then_report
 @pytest.mark.parametrize(
     ("own_grace", "deletion", "phase"),
     [
-        (30, kubelet.deletion(2), "Succeeded"),
-        (30, kubelet.deletion(1), "Pending"),
-        (30, kubelet.deletion(2, grace_seconds=1), "Pending"),
-        (1, kubelet.deletion(2, grace_seconds=1), "Succeeded"),
+        (30, kubelet.deletion(61), "Succeeded"),
+        (30, kubelet.deletion(60), "Pending"),
+        (30, kubelet.deletion(61, grace_seconds=1), "Pending"),
+        (1, kubelet.deletion(61, grace_seconds=1), "Succeeded"),
         (30, {"deletionTimestamp": "2031-01-01T00:00:00Z"}, "Pending"),
     ],
-    ids=["2 s before", "1 s before", "shortened grace period", "its own short grace period", "no grace period"],
+    ids=["61 s before", "60 s before", "shortened grace period", "its own short grace period", "no grace period"],
 )
 async def test_end_reported_after_the_deletion_counts_only_if_it_was_clearly_earlier(own_grace, deletion, phase):
     harness = await running(**with_template("sandbox", terminationGracePeriodSeconds=own_grace))
