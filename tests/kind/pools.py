@@ -6,7 +6,7 @@ from tests.long.gvisor.node import RUNTIME
 SIZE = {"cpu": "100m", "memory": "48Mi"}
 
 
-def ready_pod(cluster, namespace, start, **template):
+def ready_pod(cluster, namespace, start, *, any_variables=False, **template):
     """Create a SandboxPool of size one, and return its Pod once a Sandbox can claim it.
 
     A Sandbox that must start warm should ask for the Pod's node. Parallel tests can make that node so busy that a
@@ -16,6 +16,8 @@ def ready_pod(cluster, namespace, start, **template):
         template |= RUNTIME
     spec = {"ready": 1, "start": start, "freeKeys": ["job"], "template": {"spec": {"resources": SIZE, **template}}}
     pool = {"apiVersion": names.API_VERSION, "kind": names.SANDBOXPOOL_KIND, "metadata": {"name": "pool"}, "spec": spec}
+    if any_variables:
+        pool["metadata"]["annotations"] = {names.VARIABLES_ALLOWED_ANNOTATION: "true"}
     cluster.apply(pool, namespace)
     path = f"/apis/{names.API_VERSION}/namespaces/{namespace}/{names.SANDBOXPOOLS}/pool"
     cluster.wait(

@@ -1,4 +1,4 @@
-# Three containers wait. A Sandbox with this image and size starts in one, with its own command, args and env.
+# Three containers wait. A Sandbox with this image and size starts in one, with its own command and args.
 apiVersion: sandberth.dev/v1alpha1
 kind: SandboxPool
 metadata:

@@ -41,17 +41,25 @@ class ProgramError(SandberthError):
     """The launcher cannot start this program as a kubelet would. The message begins with the field."""
 
 
-def without_program(container: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a container without command, args and plain variables."""
+def without_program(container: Mapping[str, Any], *, keeps_variables: bool = False) -> dict[str, Any]:
+    """Return a container without command and args, and unless it keeps them, without plain variables."""
     rest = {key: value for key, value in container.items() if key not in {"command", "args"}}
-    if isinstance(rest.get("env"), list | tuple):
+    if not keeps_variables and isinstance(rest.get("env"), list | tuple):
         rest["env"] = [entry for entry in rest["env"] if not _is_plain(entry)]
     return rest
 
 
-def waiting_pod_spec(pod_spec: Mapping[str, Any], architecture: str) -> dict[str, Any]:
+def plain_variables(container: Mapping[str, Any]) -> list[Any]:
+    """Return the entries of `env` that have no `valueFrom`."""
+    env = container.get("env")
+    return list(filter(_is_plain, env)) if isinstance(env, list | tuple) else []
+
+
+def waiting_pod_spec(
+    pod_spec: Mapping[str, Any], architecture: str, *, keeps_variables: bool = False
+) -> dict[str, Any]:
     main, *others = pod_spec["containers"]
-    main = without_program(main)
+    main = without_program(main, keeps_variables=keeps_variables)
     main["command"] = [EXECUTABLE, "wait", PROGRAM_FILE, main.get("terminationMessagePath") or "/dev/termination-log"]
     main["volumeMounts"] = _extended(
         main.get("volumeMounts"),
@@ -79,19 +87,22 @@ def configmap(namespace: str) -> dict[str, Any]:
     }
 
 
-def encode_program(container: Mapping[str, Any], added: Sequence[str] = ()) -> str:
+def encode_program(container: Mapping[str, Any], added: Sequence[str] = (), *, pod_has_variables: bool = False) -> str:
     """Return the file that makes the launcher start a container's program. Raises ProgramError.
 
     $(VAR) references are resolved in advance where possible. A kubelet does not expand variables of the image, and the
     launcher cannot distinguish those from variables of the Pod spec. `added` names the variables that the operator has
-    put before the container's own.
+    put before the container's own. If the Pod already has all variables, the file holds none of their values.
     """
     command, args, env = (_list(container, field) for field in ("command", "args", "env"))
     if not command:
         raise ProgramError("command is not set, and only the container runtime knows the image's entry point")
     scope = _Scope(_sourced_names(env), _list(container, "envFrom"), added)
     for index, entry in enumerate(env):
-        scope.define(entry, f"env[{index}]")
+        if pod_has_variables and _is_plain(entry):
+            scope.inherit(entry["name"])
+        else:
+            scope.define(entry, f"env[{index}]")
     records = [("E", f"{name}={value}") for name, value in scope.plain.items()]
     for field, words in (("command", command), ("args", args)):
         records += [("A", scope.expanded(word, f"{field}[{index}]")) for index, word in enumerate(words)]
@@ -121,6 +132,9 @@ class _Scope:
         # `envFrom`. More than 100 prefixes would be slow to check, so they are replaced by "", which matches every
         # name.
         self._prefixes = tuple(prefixes) if len(prefixes) <= 100 else ("",)
+
+    def inherit(self, name: str) -> None:
+        self._inherited.add(name)
 
     def define(self, entry: Mapping[str, Any], field: str) -> None:
         name = entry["name"]

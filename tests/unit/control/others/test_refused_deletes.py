@@ -116,7 +116,7 @@ async def test_pool_that_cannot_make_room_keeps_pods_for_claims_and_says_why(cau
         if cause == "waiter":
             cluster.submit("other", "waiter", a_spec())
         else:
-            cluster.renew_pool("team")
+            cluster.edit_pool("team", maxAge="5s")
         await asyncio.sleep(100)
         assert DENIED.message in cluster.pool_condition("team")["message"]
 
