@@ -19,9 +19,12 @@
 {{- if ne .Release.Namespace "sandberth-system" }}{{- $_ := set $options "namespace" .Release.Namespace }}{{- end }}
 {{- range include "sandberth.objects" (list . "files/base/operator.yaml") | fromYamlArray }}
 {{- if eq .kind "Deployment" }}
-{{- if $values.allowInternet }}
 {{- $container := first .spec.template.spec.containers }}
+{{- if $values.allowInternet }}
 {{- $_ := set $container "args" (append $container.args "--allow-internet") }}
+{{- end }}
+{{- if $values.trustNetworkPolicies }}
+{{- $_ := set $container "args" (append $container.args "--trust-network-policies") }}
 {{- end }}
 {{- $_ := set .spec "replicas" (int $values.replicas) }}
 {{- if $isAlone }}{{- $_ := set .spec "strategy" (dict "type" "Recreate") }}{{- end }}

@@ -1,4 +1,4 @@
-# Allows ingress only to the ports of probes and metrics. The kubelets' probes always pass.
+# Allows ingress only to the ports of probes, metrics and the network check. The kubelets' probes always pass.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

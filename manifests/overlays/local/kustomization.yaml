@@ -22,3 +22,8 @@ patches:
     apiVersion: policy/v1
     kind: PodDisruptionBudget
     metadata: {name: sandberth-operator, namespace: sandberth-system}
+- patch: |-
+    $patch: delete
+    apiVersion: v1
+    kind: Service
+    metadata: {name: sandberth-network-check, namespace: sandberth-system}

@@ -156,10 +156,10 @@ class Program:
     def start(self) -> None:
         assert self.process is None or self.process.poll() is not None
         self.started_at = len(self.log.read_text()) if self.log.exists() else 0
+        # Simulated nodes run no network check. Unlike the option, this variable suits old releases too.
+        environment = {**os.environ, "SANDBERTH_TRUST_NETWORK_POLICIES": "true", **self.environment}
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(
-                self.command, stdout=log, stderr=log, env={**os.environ, **self.environment}
-            )
+            self.process = subprocess.Popen(self.command, stdout=log, stderr=log, env=environment)
 
     def kill(self) -> None:
         """Send SIGKILL, so that the process cannot clean up."""

@@ -255,10 +255,8 @@ def probe_findings(cluster, namespace):
     return [(each["severity"], each["message"]) for each in findings if each["check"] == "network probe"]
 
 
-def severities(cluster, findings):
-    """On kind's official nodes, the warning that the manual predicts for kindnet counts as ok."""
-    may_start_open = is_official(cluster.kind.status()["image"])
-    return ["ok" if may_start_open and "start open" in message else severity for severity, message in findings]
+def severities(findings):
+    return [severity for severity, _ in findings]
 
 
 @pytest.mark.timeout(240)
@@ -266,13 +264,37 @@ def test_sandberth_doctor_detects_whether_network_isolation_works(cluster, names
     without_internet = probe_findings(cluster, namespace)
     allow_internet(cluster, namespace)
     enforced = probe_findings(cluster, namespace)
-    cluster.apply(DENY_ALL | {"spec": DENY_ALL["spec"] | {"ingress": [{}], "egress": [{}]}}, namespace)
+    # The operator stays out of reach, so that the Sandboxes pass their own check.
+    peers = [
+        {"podSelector": {}},
+        {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}}},
+    ]
+    cluster.apply(DENY_ALL | {"spec": DENY_ALL["spec"] | {"ingress": [{}], "egress": [{"to": peers}]}}, namespace)
     opened = probe_findings(cluster, namespace)
 
-    assert severities(cluster, without_internet) == ["ok", "skipped"], without_internet
-    assert severities(cluster, enforced) == ["ok", "ok", "ok"], enforced
-    assert [severity for severity, _ in opened] == ["error", "error", "warning", "ok"], opened
+    assert severities(without_internet) == ["ok", "skipped"], without_internet
+    assert severities(enforced) == ["ok", "ok", "ok"], enforced
+    assert severities(opened) == ["error", "error", "warning", "ok"], opened
     assert all("reached an open one and was reached" in message for _, message in opened[:2])
+
+
+@pytest.mark.timeout(240)
+def test_closed_sandbox_fails_before_its_program_runs_if_the_plugin_ignores_policies(cluster, client, reserved_node):
+    if is_official(cluster.kind.status()["image"]):
+        pytest.skip("this rule does not bypass kindnet")
+    bypass = ("FORWARD", "--wait", "--table=mangle", "--jump=ACCEPT")
+    fields = SERVING | on(reserved_node) | {"tolerations": [{"operator": "Exists"}]}
+
+    cluster.on_node(reserved_node, "iptables", "--insert", *bypass)
+    try:
+        closed = client.create(network="Isolated", **fields).wait("finished", timeout=150)
+    finally:
+        cluster.on_node(reserved_node, "iptables", "--delete", *bypass)
+
+    assert (closed.phase, closed.status.started_at) == ("Failed", None)
+    message = closed.status.condition("Finished").message
+    assert "ignores NetworkPolicies" in message
+    assert "--trust-network-policies" in message
 
 
 def connects_at_once(client, network):
@@ -319,7 +341,7 @@ def test_isolated_sandbox_stays_blocked_after_its_node_restarts(cluster, client)
 
 @pytest.mark.soak
 @pytest.mark.alone
-def test_doctor_notices_an_enforcer_that_learns_addresses_only_from_pod_statuses(cluster, namespace):
+def test_sandboxes_start_closed_with_an_enforcer_that_learns_addresses_only_from_pod_statuses(cluster, namespace):
     def mount_addresses_at(path):
         patch = [{"op": "replace", "path": "/spec/template/spec/containers/1/volumeMounts/0/mountPath", "value": path}]
         cluster.kubectl("-n", "kube-system", "patch", "daemonset/nodenet", "--type=json", "-p", json.dumps(patch))
@@ -328,6 +350,6 @@ def test_doctor_notices_an_enforcer_that_learns_addresses_only_from_pod_statuses
     allow_internet(cluster, namespace)
     try:
         mount_addresses_at("/nowhere")
-        assert "closed Sandboxes start open" in str(probe_findings(cluster, namespace))
+        assert severities(probe_findings(cluster, namespace)) == ["ok", "ok", "ok"]
     finally:
         mount_addresses_at("/run/nodenet")

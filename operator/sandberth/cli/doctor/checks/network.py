@@ -47,7 +47,7 @@ def _check_vpc_cni(plugin: Object | Unread, pods: Sequence[Object] | Unread) -> 
     containers = plugin["spec"]["template"]["spec"]["containers"]
     env = {entry["name"]: entry.get("value", "").lower() for each in containers for entry in each.get("env") or ()}
     if env.get("NETWORK_POLICY_ENFORCING_MODE") != "strict":
-        text = "Amazon's VPC CNI leaves each closed Sandbox open at its start, until it has applied the policies"
+        text = "Amazon's VPC CNI leaves each closed Pod open at its start, so only the network check protects it"
         yield warning(CHECK, text, 'use its strict mode; see "Amazon EKS" in docs/other-tools.md')
     is_ipv6_cluster = env.get("ENABLE_IPv6") == "true"
     family = "4" if is_ipv6_cluster else "6"

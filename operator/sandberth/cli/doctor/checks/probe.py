@@ -13,6 +13,7 @@ from typing import Literal
 from sandberth.cli.doctor.checks.finding import Finding, Severity, error, ok, warning
 from sandberth.client import AsyncClient, AsyncSandbox, Forbidden, SandberthError, SandboxFields, SandboxNotPlaced
 from sandberth.kube.names import ALLOW_INTERNET_LABEL, PlacedReason
+from sandberth.kube.resources.pods import NETWORK_CHECK_FAILED
 
 _CHECK = "network probe"
 _START_SECONDS = 120
@@ -72,6 +73,7 @@ while time.monotonic() < deadline:
 # Some clouds serve a cluster's DNS from their metadata service, which the probe must not contact.
 _METADATA_RANGES = tuple(map(ip_network, ("169.254.169.0/24", "100.100.100.200", "fd00:ec2::/32", "fd20:ce::/32")))
 _DNS_POLICY = 'add the policy under "Other DNS servers" in docs/other-tools.md'
+_ENFORCE = "use a network plugin that enforces NetworkPolicies, and see whether another policy allows this traffic"
 _PATIENT_SECONDS = 10
 _BLOCKED_SECONDS = 3
 
@@ -118,6 +120,8 @@ async def probe_network(client: AsyncClient, image: str, placement: SandboxField
         fix = "correct that, or choose a --probe-image with python3"
         if isinstance(failure, SandboxNotPlaced) and failure.reason == PlacedReason.NO_ELIGIBLE_NODE:
             fix = "compare --node-selector and --toleration with the nodes' labels and taints, or make room"
+        elif NETWORK_CHECK_FAILED in str(failure):
+            fix = _ENFORCE
         findings.append(error(_CHECK, f"it could not run: {failure}", fix))
     return findings
 
@@ -145,7 +149,7 @@ async def _try_connections(network: str, closed: AsyncSandbox, server: AsyncSand
         _connects(closed, server, _BLOCKED_SECONDS), _connects(visitor, closed, _BLOCKED_SECONDS)
     )
     if leaks := [text for text, leaked in (("reached an open one", outgoing), ("was reached", incoming)) if leaked]:
-        fix = "use a network plugin that enforces NetworkPolicies, and see whether another policy allows this traffic"
+        fix = _ENFORCE
         if network == "Internet" and outgoing:
             fix = f"if {server.pod_ip} is public, add the Pods' range to the operator's --blocked-ranges; or else {fix}"
         return error(_CHECK, f"{subject} {' and '.join(leaks)}", fix)

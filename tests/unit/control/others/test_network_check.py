@@ -1,0 +1,165 @@
+"""Tests the operator's side of the network check: which Pods get it, and what follows when it fails."""
+
+import asyncio
+import json
+
+import msgspec
+import pytest
+
+from sandberth.control.settings import Settings
+from sandberth.kube import names
+from sandberth.kube.api.paths import pod_path, sandbox_path
+from sandberth.kube.podbuilding.networkcheck import NetworkCheck
+from sandberth.kube.resources.network import NamespaceFacts, build_policy, decode_policy
+from tests.property import kubelet
+from tests.support.virtualcluster import a_spec, slower_polls, virtual_cluster
+from tests.support.virtualtime import in_virtual_time
+
+CHECK = NetworkCheck("sandberth:1", ("10.96.0.7",))
+CLOSED = a_spec() | {"network": "Isolated"}
+STILL_OPEN = {"terminated": {"exitCode": 1, "reason": "Error", "message": "still open\n"}}
+
+
+@pytest.fixture(autouse=True)
+def _slower_polls():
+    with slower_polls():
+        yield
+
+
+def set_up(cluster, nodes, *, ignoring="", check=CHECK):
+    """Add nodes, of which those in `ignoring` enforce no policy, and do what the network controller would."""
+    networks = cluster.leader.state.networks
+    networks.why_unreadable = lambda: ""
+    networks.namespaces.observe(NamespaceFacts("uid", "team", 1, names.Network.OPEN, None, is_terminating=False))
+    policy = build_policy("team", names.ISOLATED_POLICY, networks.specs[names.ISOLATED_POLICY])
+    policy["metadata"] |= {"uid": "policy", "resourceVersion": "1"}
+    networks.policies[names.ISOLATED_POLICY].observe(decode_policy(msgspec.json.encode(policy)))
+    networks.check = check
+    api = cluster.api
+    start = api._start
+
+    def fail(path, uid):
+        if path in api.pods and api.pods[path].uid == uid:
+            is_repeated = api.objects[path]["spec"]["restartPolicy"] != "Never"
+            repeated = {"state": kubelet.waiting("CrashLoopBackOff"), "lastState": STILL_OPEN, "restartCount": 1}
+            report(path, "Pending" if is_repeated else "Failed", repeated if is_repeated else {"state": STILL_OPEN})
+
+    def report(path, phase, check_status):
+        status = kubelet.status(phase, kubelet.waiting("PodInitializing"), podIP="10.0.0.9")
+        status["initContainerStatuses"] = [{"name": names.NETWORK_CHECK, **check_status}]
+        api.store(path, api.objects[path] | {"status": status})
+
+    def check_and_start(path):
+        spec = api.objects.get(path, {}).get("spec", {})
+        if "initContainers" in spec and spec.get("nodeName", "none") in ignoring:
+            report(path, "Pending", {"state": kubelet.RUNNING})
+            asyncio.get_running_loop().call_later(21, fail, path, api.pods[path].uid)
+        else:
+            start(path)
+
+    api._start = check_and_start
+    for name in nodes:
+        cluster.add_node(name)
+
+
+def status_of(cluster, name):
+    return cluster.api.objects[sandbox_path("team", name)]["status"]
+
+
+@in_virtual_time
+async def test_only_a_closed_pod_gets_the_check_and_it_keeps_its_size():
+    async with virtual_cluster() as cluster:
+        set_up(cluster, "a")
+
+        cluster.submit("team", "open", a_spec())
+        cluster.submit("team", "closed", CLOSED)
+        await asyncio.sleep(5)
+
+        opened, closed = (cluster.api.objects[pod_path("team", name)] for name in ("open", "closed"))
+        assert "initContainers" not in opened["spec"]
+        assert [each["image"] for each in closed["spec"]["initContainers"]] == [CHECK.image]
+        assert len({(pod.requests.size, pod.images) for pod in cluster.api.pods.values()}) == 1
+
+
+@pytest.mark.parametrize("count", [20, pytest.param(200, marks=pytest.mark.slow)])
+@in_virtual_time
+async def test_closed_sandboxes_fail_with_the_cause_if_no_policy_is_enforced_and_open_ones_still_start(count):
+    async with virtual_cluster() as cluster:
+        set_up(cluster, "abcd", ignoring="abcd")
+
+        for number in range(count):
+            cluster.submit("team", f"box-{number}", CLOSED)
+        await asyncio.sleep(30)
+        cluster.submit("team", "open", a_spec())
+        await asyncio.sleep(40 + count)
+
+        assert cluster.running() == {"open"}
+        assert cluster.api.pods_created <= 4 * count
+        for number in range(count):
+            status = status_of(cluster, f"box-{number}")
+            assert (status["phase"], status.get("startedAt")) == ("Failed", None)
+            assert "still open; the operator's --trust-network-policies" in json.dumps(status)
+
+
+@pytest.mark.parametrize("recovery", ["Never", "Recreate"])
+@in_virtual_time
+async def test_sandboxes_leave_a_node_that_ignores_policies_without_closing_it_to_open_ones(recovery):
+    async with virtual_cluster() as cluster:
+        set_up(cluster, "ab", ignoring="b")
+
+        for number in range(8):
+            cluster.submit("team", f"box-{number}", CLOSED | {"recovery": recovery})
+        await asyncio.sleep(10)
+        cluster.submit("team", "later", CLOSED | {"placement": {"nodeSelector": {"name": "a"}}})
+        await asyncio.sleep(20)
+
+        assert len(cluster.running()) == len(cluster.pods_on("a")) == 9
+        assert not cluster.leader.state.fleet.starts.failing()
+
+
+@in_virtual_time
+async def test_check_that_the_kubelet_repeats_is_named_while_the_sandbox_waits_and_at_its_deadline():
+    async with virtual_cluster() as cluster:
+        set_up(cluster, "a", ignoring="a")
+        spec = a_spec(priority="low") | {"network": "Isolated", "lifetime": {"startDeadlineSeconds": 60}}
+        spec["podTemplate"]["spec"]["restartPolicy"] = "OnFailure"
+
+        cluster.submit("team", "box", spec)
+
+        for seconds, phase in ((30, "Starting"), (40, "Failed")):
+            await asyncio.sleep(seconds)
+            assert status_of(cluster, "box")["phase"] == phase
+            assert "the network check failed: still open" in json.dumps(status_of(cluster, "box"))
+
+
+@in_virtual_time
+async def test_warm_pods_without_the_check_are_replaced_and_running_sandboxes_stay():
+    async with virtual_cluster(settings=Settings(trust_network_policies=True)) as cluster:
+        set_up(cluster, "a", check=None)
+        cluster.add_pool("team", CLOSED, ready=2)
+        await asyncio.sleep(5)
+        cluster.submit("team", "old", CLOSED)
+        await asyncio.sleep(5)
+
+        cluster.leader.state.networks.check = CHECK
+        cluster.submit("team", "new", CLOSED)
+        await asyncio.sleep(20)
+
+        assert cluster.running() == {"old", "new"}
+        assert [pod.name for pod in cluster.api.pods.values() if pod.is_unchecked] == [
+            status_of(cluster, "old")["podName"]
+        ]
+        assert cluster.pool_condition("team")["reason"] == "Full"
+
+
+@in_virtual_time
+async def test_closed_sandbox_waits_with_the_cause_while_the_check_cannot_be_built():
+    async with virtual_cluster() as cluster:
+        set_up(cluster, "a", check=None)
+        cluster.leader.state.networks.record_check_problem("no DNS")
+
+        cluster.submit("team", "box", CLOSED)
+        await asyncio.sleep(10)
+
+        assert not cluster.api.pods
+        assert "no DNS; its --trust-network-policies" in cluster.message_of("team", "box")
