@@ -27,10 +27,14 @@ def without_host_name(text):
     return sorted(line for line in text.splitlines() if not line.startswith("HOSTNAME="))
 
 
-def test_program_and_exec_see_the_same_environment_variables_after_warm_and_cold_starts(cluster, namespace, client):
+@pytest.mark.parametrize("any_variables", [True, False])
+def test_program_and_exec_see_the_same_environment_variables_after_warm_and_cold_starts(
+    cluster, namespace, client, any_variables
+):
     cluster.kubectl("create", "secret", "generic", "token", "--from-literal=value=a$$b", "--namespace", namespace)
-    pod = ready_pod(cluster, namespace, "OnClaim", image=IMAGE, env=[TOKEN])
     env = [TOKEN, {"name": "URL", "value": "é:$(TOKEN)"}, {"name": "PYTHONPATH", "value": "$(PYTHONPATH):/more"}]
+    pool_env = [TOKEN] if any_variables else env
+    pod = ready_pod(cluster, namespace, "OnClaim", any_variables=any_variables, image=IMAGE, env=pool_env)
     script = "trap 'exit 7' TERM; printf '%s\\n' $$$$ \"$@\"; env; grep SigBlk /proc/self/status; sleep 600 & wait"
     args = ["sh", "$(URL)", "$$(URL) $$$(TOKEN) $(a$$b) $($$ $", "$(HOME) $(KUBERNETES_SERVICE_HOST)"]
     as_in_a_manifest = {"command": ["sh", "-c", Escaped(script)], "args": [Escaped(word) for word in args]}
@@ -87,7 +91,9 @@ def test_launcher_that_waits_in_a_warm_pod_needs_no_shell_or_privileges_and_uses
     pause = next(name for image in images for name in image["names"] if "/pause:" in name)
     context = {"runAsNonRoot": True, "runAsUser": 12345, "readOnlyRootFilesystem": True}
     container = {"name": "main", "image": pause, "securityContext": context}
-    pod = ready_pod(cluster, namespace, "OnClaim", podTemplate={"spec": {"containers": [container]}})
+    pod = ready_pod(
+        cluster, namespace, "OnClaim", any_variables=True, podTemplate={"spec": {"containers": [container]}}
+    )
     identity = pod["status"]["containerStatuses"][0]["containerID"].rpartition("/")[2]
 
     def read(file):
@@ -132,7 +138,7 @@ def test_warm_pod_runs_its_program_before_a_sandbox_takes_the_pod_if_the_pool_is
 
 @pytest.mark.parametrize(("env", "home"), [({}, "/home/sandberth"), ({"HOME": "/tmp"}, "/tmp")])
 def test_non_root_sandbox_has_the_same_writable_home_in_warm_and_cold_starts(cluster, namespace, client, env, home):
-    pod = ready_pod(cluster, namespace, "OnClaim", image=IMAGE, runAs="NonRoot")
+    pod = ready_pod(cluster, namespace, "OnClaim", any_variables=True, image=IMAGE, runAs="NonRoot")
     command = ["sh", "-c", "touch ~/file && echo ~ $0", Escaped("$(HOME)")]
 
     for sandbox in warm_and_cold(client, pod, "finished", image=IMAGE, command=command, env=env, run_as="NonRoot"):

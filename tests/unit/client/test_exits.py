@@ -50,6 +50,13 @@ async def test_wait_exit_returns_the_same_code_if_it_is_the_programs_own(code):
     assert await wait_for_exit(locator, "main") == Exit(code, "Error", "")
 
 
+async def test_wait_exit_raises_after_exit_code_0_if_the_operator_has_found_the_pod_lost():
+    pod = an_ended_pod(0, "Completed", "Succeeded") | {"metadata": {"uid": "pod"}}
+
+    with pytest.raises(SandboxFailed):
+        await wait_for_exit(locator_of(pod), "main")
+
+
 @pytest.mark.parametrize(("code", "reason"), MADE_UP_EXITS)
 def test_error_of_a_command_names_a_lost_pod_instead_of_a_made_up_exit_code(code, reason):
     ending = endings.of_pod(an_ended_pod(code, reason), "main")

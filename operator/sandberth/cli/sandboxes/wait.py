@@ -35,8 +35,7 @@ def wait_for_sandboxes(
 
     The exit code is 1 on timeout, or if one can no longer reach it.
 
-    finished: the program has ended. A Failed Sandbox gives exit code 1. One that ran until its shutdown time is
-    Succeeded, so it gives 0 and a warning. To tell them apart, see "Did the program succeed?" in docs/lifetime.md.
+    finished: the program has ended. The exit code is 1 if it has failed, or was stopped at its shutdown time.
 
     To select Sandboxes by label, use `kubectl wait -l`.
 
@@ -67,8 +66,6 @@ class _Waiting:
                 if not end.is_met:
                     raise NoAnswer(line)
                 typer.echo(line)
-                if end.warning:
-                    typer.echo(printable(f"sandberth: {QUALIFIED}{name} {end.warning}"), err=True)
                 self.left.remove(name)
 
 

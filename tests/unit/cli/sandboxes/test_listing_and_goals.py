@@ -8,6 +8,7 @@ import pytest
 from sandberth.cli.common.output import Styled
 from sandberth.cli.sandboxes.goals import Goal, verdict
 from sandberth.cli.sandboxes.listing import age, duration_text, is_asked_for, row, state_text
+from sandberth.kube.defaults import IDLE
 from sandberth.kube.names import Phase
 
 NOW = datetime(2030, 1, 1, 12, tzinfo=UTC)
@@ -45,7 +46,8 @@ NEW = a_sandbox(None)
         (EXPIRED, Goal.RUNNING, False),
         (FAILED, Goal.READY, False),
         (FAILED, Goal.FINISHED, False),
-        (EXPIRED, Goal.FINISHED, True),
+        (EXPIRED, Goal.FINISHED, False),
+        (EXPIRED | {"spec": {"command": list(IDLE)}}, Goal.FINISHED, True),
         (READY, Goal.FINISHED, None),
         (LEAVING, Goal.READY, False),
         # The Pod of a terminating Sandbox may still succeed, so the command keeps waiting.

@@ -49,17 +49,3 @@ async def test_wait_command_uses_the_final_phase_of_a_sandbox_deleted_right_afte
         else:
             with pytest.raises(NoAnswer, match="without success"):
                 await _wait(client, "team", ["box"], Goal.FINISHED, 60)
-
-
-@pytest.mark.parametrize(("reason", "warns"), [("Expired", True), ("Completed", False)])
-async def test_wait_command_succeeds_but_warns_if_the_shutdown_time_ended_the_sandbox(reason, warns, capsys):
-    conditions = [{"type": "Finished", "status": "True", "reason": reason}]
-    status = {"phase": "Succeeded", "startedAt": "2030-01-01T00:00:00Z", "conditions": conditions}
-    async with scripted_server() as server, Client(server.access) as client:
-        server.answer({"metadata": {"resourceVersion": "10"}, "items": [BOX | {"status": status}]})
-
-        await _wait(client, "team", ["box"], Goal.FINISHED, 60)
-
-    printed = capsys.readouterr()
-    assert "box is finished: Succeeded" in printed.out
-    assert ("box was stopped at its shutdown time" in printed.err) == warns
