@@ -1,13 +1,13 @@
 """Finds out whether a Sandbox is too large for every node that suits it, so that its message can say so.
 
 Each change of that message costs a write. So the answer depends only on what lasts: the nodes' allocatable amounts,
-labels and lasting taints. It ignores their Pods, and whether they are cordoned or ready.
+labels, lasting taints and system Pods. It ignores their other Pods, and whether they are cordoned or ready.
 """
 
 from collections.abc import Hashable
 from dataclasses import replace
-from operator import attrgetter
 
+from sandberth.core.accounting.allocation import Allocation
 from sandberth.core.nodes.constraints import Constraints, Rejection
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Fleet, Node
@@ -19,7 +19,6 @@ SIZE_BY_REJECTION = {
     Rejection.MEMORY: "memory",
     Rejection.EPHEMERAL_STORAGE: "ephemeral storage",
 }
-_MEMORY = attrgetter("facts.allocatable.memory_bytes")
 _MAX_CACHED = 500  # Each Sandbox with a local volume has constraints of its own.
 
 
@@ -35,25 +34,34 @@ def oversized_resources(fleet: Fleet, requirements: Requirements, parameters: Pa
 
 
 def _empty_nodes(fleet: Fleet, constraints: Constraints) -> list[Node]:
-    """Return empty copies of the suitable nodes that count, with the most memory first.
+    """Return copies of the suitable nodes that count, with only their system Pods, and the most memory first.
 
-    In a full cluster every retry asks for these, so they are cached until a node changes.
+    In a full cluster every retry asks for these, so they are cached until a node or a system Pod changes.
     """
     cached = fleet.empty_nodes.get(constraints)
     if cached is not None:
         return cached
     # Nodes of one type differ a little in their memory, and only the one with the most matters.
     by_type: dict[Hashable, Node] = {}
-    for node in sorted(fleet.nodes.values(), key=_MEMORY, reverse=True):
+    for node in sorted(fleet.nodes.values(), key=_usable_memory_bytes, reverse=True):
         allocatable = node.facts.allocatable
-        node_type = (allocatable.cpu_millicores, node.settings.overcommit_percent, allocatable.ephemeral_storage_bytes)
+        usable_cpu = allocatable.cpu_millicores - sum(each.requests.cpu_millicores for each in _system_pods(node))
+        node_type = (usable_cpu, node.settings.overcommit_percent, allocatable.ephemeral_storage_bytes)
         if node_type not in by_type and _suits(node, constraints):
             by_type[node_type] = node
-    copies = [node.with_only(()) for node in by_type.values()]
+    copies = [node.with_only(_system_pods(node)) for node in by_type.values()]
     if len(fleet.empty_nodes) >= _MAX_CACHED:
         fleet.empty_nodes.clear()
     fleet.empty_nodes[constraints] = copies
     return copies
+
+
+def _system_pods(node: Node) -> list[Allocation]:
+    return [each for each in node.account.allocations.values() if each.is_system_pod]
+
+
+def _usable_memory_bytes(node: Node) -> int:
+    return node.facts.allocatable.memory_bytes - sum(each.requests.memory_bytes for each in _system_pods(node))
 
 
 def _suits(node: Node, constraints: Constraints) -> bool:

@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 
+from sandberth.core.accounting.ledger import PodAllocation
 from sandberth.core.nodes.constraints import Constraints
 from sandberth.core.nodes.facts import NodeSettings, Taint
 from sandberth.core.placement import oversize
@@ -47,6 +48,20 @@ def test_full_node_is_still_large_enough():
     hold(fleet, "large", pod_uid="other", nominal=a_size(4_000, 64 * GIB))
 
     assert oversized_resources(fleet, NEEDS_LARGE, PARAMETERS) == []
+
+
+def test_system_pods_make_a_node_smaller_while_they_run():
+    fleet = a_fleet(LARGE)
+    whole_node = some_requirements(4_000)
+    assert oversized_resources(fleet, whole_node, PARAMETERS) == []
+
+    agent = PodAllocation(
+        "agent", None, "large", a_size(100, 0), Requests(100), starting=False, namespace="kube-system"
+    )
+    fleet.ledger.pod_observed(agent)
+
+    assert oversized_resources(fleet, whole_node, PARAMETERS) == ["CPU"]
+    assert oversized_resources(fleet, some_requirements(3_900), PARAMETERS) == []
 
 
 @pytest.mark.parametrize("state", PASSING_STATES)
