@@ -20,9 +20,9 @@ def test_each_node_gets_an_equal_share_of_the_hosts_memory_but_at_least_2gi(work
 
 @pytest.mark.parametrize(
     ("workers", "host_cpus", "reserved"),
-    [(2, 8, "4000m"), (3, 8, "5334m"), (3, 2, "1000m"), (1, 8, "0m"), (0, 8, "0m")],
+    [(2, 8, "4000m"), (3, 8, "5334m"), (3, 2, "500m"), (1, 8, "0m"), (0, 8, "0m")],
 )
-def test_each_worker_gets_an_equal_share_of_the_hosts_cpus_but_at_least_one(workers, host_cpus, reserved):
+def test_each_worker_gets_an_equal_share_of_the_hosts_cpus_but_at_least_one_and_a_half(workers, host_cpus, reserved):
     assert system_reserved(workers, Resources(1000 * host_cpus, 2**34))["cpu"] == reserved
 
 
