@@ -39,8 +39,9 @@ class Harbor:
 
     @contextmanager
     def start(self, *options: str) -> Iterator[subprocess.Popen[str]]:
-        """Start a job that runs the solutions of all tasks."""
+        """Start a job that runs the solutions of all tasks. They share, unless `options` say otherwise."""
         command = ("run", "--path=tasks", f"--env={ENVIRONMENT}", "--agent=oracle", "--yes", "--quiet")
+        command += ("--cpus=limit", "--memory=limit")  # Several tests run at once on three CPUs.
         runtime = ("--ek", f"runtime_class={RUNTIME_CLASS}") if UNDER_GVISOR else ()
         with self.user.start(*command, "--job-name=job", "-n", "8", *runtime, *options, program="harbor") as process:
             yield process

@@ -133,6 +133,8 @@ def test_sandboxes_of_a_killed_inspect_eval_are_deleted_once_their_keep_alive_pe
 
 def test_inspect_cleanup_command_deletes_only_the_sandboxes_that_an_inspect_eval_left_behind(client, user):
     other = client.create(image=IMAGE, cpu="10m", memory="16Mi", suspended=True)
+    labels = {"inspect.sandberth.dev/task": "theirs", "inspect.sandberth.dev/origin": "teammate"}
+    teammates = client.create(image=IMAGE, cpu="10m", memory="16Mi", suspended=True, labels=labels)
 
     output = user.inspect(*evaluation("sleep", "-T", "seconds=0", "--no-sandbox-cleanup"))
 
@@ -146,9 +148,9 @@ def test_inspect_cleanup_command_deletes_only_the_sandboxes_that_an_inspect_eval
         end = datetime.fromisoformat(each.manifest["spec"]["lifetime"]["shutdownTime"])
         assert end > datetime.now(UTC) + timedelta(hours=23)
     user.inspect("sandbox", "cleanup", "sandberth", kept["x" * 300].name)
-    assert {each.name for each in client.list()} == {other.name, kept["ü/β: #1"].name}
-    user.inspect("sandbox", "cleanup", "sandberth")
-    assert [each.name for each in client.list()] == [other.name]
+    assert {each.name for each in client.list()} == {other.name, teammates.name, kept["ü/β: #1"].name}
+    assert "kubectl delete" in user.inspect("sandbox", "cleanup", "sandberth")
+    assert {each.name for each in client.list()} == {other.name, teammates.name}
 
 
 def test_inspect_eval_asks_for_a_registry_before_the_first_sample_if_the_task_has_only_a_dockerfile(user):

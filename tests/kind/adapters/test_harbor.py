@@ -1,5 +1,6 @@
 """Runs Harbor's trials on real nodes: what gets a reward, and what must not."""
 
+import json
 import signal
 import time
 from contextlib import suppress
@@ -23,6 +24,8 @@ pytestmark = pytest.mark.timeout(300)
 
 # The step of a task that waits until the test has done its harm, or lets it go on.
 GATE = "touch /tmp/waiting; until [ -e /tmp/go ]; do sleep 0.2; done"
+SERVE = "{ nohup sleep 987 > /dev/null 2>&1 & }"
+SURVIVES = f"{CHECK} && ps | grep -q 'slee[p] 987' && ! ps | grep -q 'slee[p] 300'"
 HOLD = "python3 -c 'x = b\"1\" * (900 << 20)'"
 WEB = f"""
 services:
@@ -67,7 +70,7 @@ def test_wheel_extra_accepts_the_pinned_harbor_whose_tests_pass(harbor, prepared
 def test_tasks_get_their_rewards_and_one_that_cannot_run_fails_alone(cluster, client, harbor):
     harbor.write_task("prebuilt")
     harbor.write_task("wrong", solve="exit 3")
-    harbor.write_task("slow", solve=f"{SOLVE}; sleep 300", toml="[agent]\ntimeout_sec = 15")
+    harbor.write_task("slow", solve=f"{SOLVE}; {SERVE}; sleep 300", check=SURVIVES, toml="[agent]\ntimeout_sec = 15")
     harbor.write_task(
         "built",
         solve="[ \"$(id -un) $PRICE\" = 'nobody $5' ] && cp /built /tmp/answer",
@@ -99,8 +102,8 @@ def test_tasks_get_their_rewards_and_one_that_cannot_run_fails_alone(cluster, cl
 
     solved = dict.fromkeys(("prebuilt", "slow", "built", "services", "steps", "closed"), 1)
     assert harbor.results() == solved | {"wrong": 0, "unsupported": "SandboxBuildFailedError"}, output
-    assert output.count("--cpus guarantee") == 1
-    assert "[built] Building" in output
+    assert "[built] Building" not in output
+    assert "[built] Building" in (harbor.user.folder / "jobs/job/job.log").read_text()
     assert client.list() == []
 
 
@@ -127,6 +130,7 @@ def test_trial_whose_pod_is_lost_gets_no_reward_but_succeeds_in_a_retry(cluster,
     results = dict.fromkeys(("agent", "verifier", "collecting"), 1 if retries else "RuntimeRequestError")
     # Harbor keeps only a trial's first error, and does not retry a timeout.
     assert harbor.results() == results | {"collecting-late": "AgentTimeoutError"}, output
+    assert "Traceback" not in output
 
 
 @pytest.mark.skipif(UNDER_GVISOR, reason="gVisor ends as a whole")
@@ -156,6 +160,21 @@ def test_kill_for_memory_is_graded_only_at_a_limit_that_is_reserved_in_full(clus
     graded = {task for task, result in harbor.results().items() if not isinstance(result, str)}
     assert graded == ({"own-limit", "service"} if memory == "guarantee" else set()), output
     assert "its node ran out of memory" in output
+
+
+def test_trials_with_steps_finish_if_their_agents_hold_all_the_room(cluster, client, harbor):
+    cluster.kubectl("create", "quota", "one", "--hard=requests.cpu=410m", "--namespace", client.namespace)
+    files = {f"steps/{step}/instruction.md": "Go on." for step in ("one", "two")}
+    files |= {f"steps/{step}/solution/solve.sh": SOLVE for step in ("one", "two")}
+    toml = f'{SEPARATE}[[steps]]\nname = "one"\n[[steps]]\nname = "two"'
+    harbor.write_task("steps", toml=toml, files=files)
+
+    output = harbor.run("--cpus=auto", "--n-attempts=2")
+
+    logs = [file.read_text() for file in harbor.user.folder.glob("jobs/job/*/trial.log")]
+    trials = [json.loads(file.read_text()) for file in harbor.user.folder.glob("jobs/job/*/result.json")]
+    assert [trial["reward_valid"] for trial in trials] == [True, True], output
+    assert [log.count("runs in Sandbox") for log in logs] == [3, 3]
 
 
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM])

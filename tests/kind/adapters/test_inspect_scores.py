@@ -13,6 +13,7 @@ from sandberth.frameworks.inspect_ai.framework import INSPECT
 from tests.kind.squeezing import require_single_kills, squeezed
 
 IMAGE = "sandberth:dev"
+SHARED = {INSPECT.names.reserve_cpu: "false"}
 # It grows on a signal, so that no command runs meanwhile.
 SERVER = "import signal; signal.pthread_sigmask(signal.SIG_BLOCK, [10]); signal.sigwait([10]); x = b'1' * (400 << 20)"
 # A DNS server on the loopback address answers one query for an address, and glibc asks it.
@@ -38,11 +39,13 @@ async def samples(cluster, namespace):
 
 def start(samples, **keys):
     service = {"image": IMAGE, "entrypoint": [], "user": "root", "cpus": "0.3", "mem_reservation": "16m", **keys}
-    return samples.start(partial(compose_plan, INSPECT, {"services": {"default": service}}, {}), "task", "sample")
+    return samples.start(partial(compose_plan, INSPECT, {"services": {"default": service}}, SHARED), "task", "sample")
 
 
 @pytest.mark.parametrize("cause", ["node", "own limit"])
-async def test_kill_between_two_commands_fails_the_sample_only_if_its_node_caused_it(cluster, samples, caplog, cause):
+async def test_kill_between_two_commands_fails_the_sample_that_shares_memory_and_names_the_cause(
+    cluster, samples, caplog, cause
+):
     require_single_kills(cluster)
     sample = await start(samples, mem_limit="300m")
     sandbox = sample.sandbox
@@ -64,7 +67,7 @@ async def test_kill_between_two_commands_fails_the_sample_only_if_its_node_cause
     await sample.look_for_earlier_kills()
 
     assert ("its node ran out of memory" in sample.loss) == (cause == "node")
-    assert ("raise mem_limit" in caplog.text) == (cause == "own limit")
+    assert ("either at its own limit or by its node" in sample.loss) == (cause == "own limit")
 
 
 async def test_dns_server_of_a_sample_without_a_network_still_answers(samples):

@@ -1,26 +1,31 @@
 """Tests of the environment for Harbor that need Harbor, but no cluster."""
 
+import asyncio
 import os
 from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
 from harbor.environments.base import SandboxBuildFailedError
+from harbor.job import Job
+from harbor.models.job.config import JobConfig
 from harbor.models.task.config import EnvironmentConfig
 from harbor.models.trial.error_policy import policy_for
 from harbor.models.trial.paths import TrialPaths
 
-from sandberth.client import ExecInterrupted, FileError, Unreachable
+from sandberth.client import ExecInterrupted, ExecResult, FileError, FileNotFound, Unreachable, UserUnavailable
 from sandberth.frameworks.evaluations.compose import NO_IMAGES
 from sandberth.frameworks.evaluations.plan import ConfigError, Plan, Service
 from sandberth.frameworks.evaluations.running import RunningSample
+from sandberth.frameworks.evaluations.samples import Samples
 from sandberth.frameworks.harbor import SandberthEnvironment
 from sandberth.frameworks.harbor.downloads import remove_unsafe_entries
-from sandberth.frameworks.harbor.environment import RuntimeRequestError
 from sandberth.frameworks.harbor.jobs import job_for
 from sandberth.frameworks.harbor.options import Options, framework_of
 from sandberth.frameworks.harbor.planning import task_plan
+from sandberth.frameworks.harbor.reporting import RuntimeRequestError
 
+DONE = ExecResult(("sh",), 0, b"", b"")
 SIZED = {"docker_image": "a:1", "cpus": 2, "memory_mb": 2048, "storage_mb": 10240}
 
 
@@ -46,15 +51,17 @@ def test_harbor_retries_a_trial_with_our_error_and_does_not_grade_it(error):
 @pytest.mark.parametrize(
     ("options", "sizes", "reserves_cpu"),
     [
-        ({}, ("2", "512Mi", "2Gi", None), False),
-        ({"cpu_enforcement_policy": "guarantee"}, ("2", "512Mi", "2Gi", None), True),
-        ({"memory_enforcement_policy": "guarantee"}, ("2", "2Gi", None, None), False),
-        ({"max_reserved_memory": "1g", "limit_storage": True}, ("2", "1Gi", "2Gi", "10Gi"), False),
-        ({"override_memory_mb": 256, "ephemeral_storage": "1g"}, ("2", "256Mi", None, "1Gi"), False),
-        ({"cpu_enforcement_policy": "ignore", "cpu": 0.5, "reserve_cpu": True}, ("500m", "512Mi", "2Gi", None), True),
+        ({}, ("2", "2Gi", None, None), True),
+        ({"cpu_enforcement_policy": "limit"}, ("2", "2Gi", None, None), False),
+        ({"memory_enforcement_policy": "limit"}, ("2", "512Mi", "2Gi", None), True),
+        ({"max_reserved_memory": "1g", "limit_storage": True}, ("2", "1Gi", "2Gi", "10Gi"), True),
+        ({"override_memory_mb": 256, "ephemeral_storage": "1g"}, ("2", "256Mi", None, "1Gi"), True),
+        ({"cpu_enforcement_policy": "ignore", "cpu": 0.5, "reserve_cpu": False}, ("500m", "2Gi", None, None), False),
+        ({"cpu_enforcement_policy": "ignore", "memory_enforcement_policy": "ignore"}, ("2", "4Gi", None, None), True),
+        ({"task": {"docker_image": "a:1"}, "memory_enforcement_policy": "guarantee"}, (None, "4Gi", None, None), True),
     ],
 )
-def test_sizes_of_a_task_are_limits_unless_they_are_guaranteed(plan, options, sizes, reserves_cpu):
+def test_sizes_of_a_task_are_reserved_unless_they_are_only_limits(plan, options, sizes, reserves_cpu):
     planned = plan(**options)
 
     assert tuple(map(planned.fields.get, ("cpu", "memory", "memory_limit", "ephemeral_storage"))) == sizes
@@ -82,18 +89,24 @@ def test_gpus_and_options_for_nodes_reach_the_sandbox(plan):
 def test_variables_of_a_task_stay_text_and_join_those_of_its_compose_file(plan, own):
     planned = plan("services: {main: {environment: " + own + "}}", persistent_env={"PRICE": "$5 $(HOME)"})
 
-    assert planned.fields["env"] == {"OWN": "1", "PRICE": "$5 $(HOME)"}
+    assert (planned.fields["env"], planned.services[0].env) == ({"OWN": "1"}, {"PRICE": "$5 $(HOME)"})
 
 
-def test_own_file_is_mounted_read_only_with_a_warning_and_log_folders_are_left_to_harbor(plan):
+def test_only_the_variables_that_a_task_spells_out_are_in_its_sandbox(plan, monkeypatch):
+    monkeypatch.setenv("MINE", "made-up")
+
+    planned = plan(task=SIZED | {"env": {"KEY": "${MINE}", "MODE": "$5"}})
+
+    assert (planned.fields["env"], planned.services[0].env) == ({"MODE": "$5"}, {"KEY": "made-up"})
+
+
+def test_own_file_is_mounted_as_a_writable_copy_and_log_folders_are_left_to_harbor(plan):
     volumes = "['./run.sh:/run.sh', '${HOST_AGENT_LOGS_PATH}:${ENV_AGENT_LOGS_PATH}']"
 
     planned = plan("services: {main: {volumes: " + volumes + "}}")
 
     assert [copy.source.name for copy in planned.copies] == ["run.sh"]
-    assert planned.warnings == (
-        "services.main.volumes: ./run.sh:/run.sh is mounted read-only, which can change a result",
-    )
+    assert planned.fields["template"]["spec"]["containers"][0]["volumeMounts"][0]["readOnly"] is False
 
 
 @pytest.mark.parametrize(
@@ -154,8 +167,9 @@ def started(tmp_path):
     def started(job=None):
         environment = SandberthEnvironment(tmp_path, "task", "trial", TrialPaths(tmp_path), EnvironmentConfig(**SIZED))
         environment.context_id = "trial"
-        environment._job = job or AsyncMock(losses={})
+        environment._job = job or AsyncMock(losses={}, agents={})
         sandbox = AsyncMock()
+        sandbox.exec.return_value = DONE
         sandbox.executor.cause_of_earlier_kill.return_value = None
         environment._sample = RunningSample(framework_of(environment.options), sandbox, Plan({}, (Service("main"),)))
         return environment
@@ -170,6 +184,107 @@ async def test_download_that_a_kill_has_broken_off_is_a_loss(started, tmp_path):
 
     with pytest.raises(RuntimeRequestError, match="its node ran out of memory"):
         await environment.download_dir("/app", tmp_path / "app")
+
+
+@pytest.mark.parametrize(
+    ("error", "service", "raised"),
+    [
+        (FileNotFound("no such file"), None, FileNotFound),
+        (FileError("the image has no tar"), None, RuntimeRequestError),
+        (None, "completed", RuntimeRequestError),
+    ],
+)
+async def test_artifact_that_cannot_be_collected_is_a_loss_unless_it_is_missing(
+    started, tmp_path, error, service, raised
+):
+    environment = started()
+    environment._sample.sandbox.files.download.side_effect = error
+
+    with pytest.raises(raised):
+        await environment.service_download_file("/answer", tmp_path / "answer", service=service)
+
+    assert bool(environment._job.losses) == (raised is RuntimeRequestError)
+
+
+async def test_artifact_that_is_a_link_counts_as_missing(started, tmp_path):
+    environment = started()
+    (tmp_path / "link").symlink_to(__file__)
+
+    async def run_here(words, **_):
+        process = await asyncio.create_subprocess_exec(*words, stdout=asyncio.subprocess.PIPE)
+        return ExecResult(words, 0, (await process.communicate())[0], b"")
+
+    environment._sample.sandbox.exec = run_here
+
+    with pytest.raises(FileNotFound, match="link"):
+        await environment.download_file(str(tmp_path / "link"), tmp_path / "copy")
+
+
+async def test_command_for_a_user_that_only_docker_could_switch_to_is_a_loss(started):
+    environment = started()
+    errors = ["user: the image has no user typo; give a name", "user: only root can switch to root"]
+    environment._sample.sandbox.exec.side_effect = map(UserUnavailable, errors)
+
+    assert (await environment.exec("true", user="typo")).return_code == 126
+    with pytest.raises(RuntimeRequestError, match="cannot run as root"):
+        await environment.exec("true", user="root")
+
+
+async def run_job(folder, environments):
+    """Run a real job with a task for each text of [environment], and return each trial's error."""
+    for name, text in environments.items():
+        files = {"task.toml": f'[environment]\ndocker_image = "a:1"\n{text}', "instruction.md": "", "tests/test.sh": ""}
+        for path, content in (files | {"environment/.keep": ""}).items():
+            (folder / name / path).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name / path).write_text(content)
+    config = JobConfig(
+        jobs_dir=folder / "jobs",
+        quiet=True,
+        agents=[{"name": "nop"}],
+        verifier={"disable": True},
+        tasks=[{"path": folder / name} for name in environments],
+        environment={"import_path": "sandberth.frameworks.harbor:SandberthEnvironment"},
+    )
+    result = await (await Job.create(config)).run()
+    return {trial.task_name: trial.exception_info for trial in result.trial_results}
+
+
+async def test_wait_for_room_outlasts_harbors_limit_but_another_wait_fails_with_its_cause(tmp_path, monkeypatch):
+    """This relies on the order of Harbor's calls: it must not run the agent before `run_healthcheck`."""
+    events = []
+
+    async def start(samples, planner, task, sample):
+        wait = samples.waiting_room.wait_of(sample)
+        wait.obstacle = "no node is large enough"
+        if task == "queued":
+            await wait.count_lack_of_room(0, "the cluster is full")
+        await asyncio.sleep(3 if task == "queued" else 300)
+        events.append("started")
+        sandbox = AsyncMock()
+        sandbox.exec.return_value = DONE
+        sandbox.executor.cause_of_earlier_kill.return_value = None
+        return RunningSample(samples.waiting_room.framework, sandbox, planner({}))
+
+    monkeypatch.setattr(Samples, "start", start)
+    monkeypatch.setattr(Samples, "delete", AsyncMock())
+    monkeypatch.setattr("harbor.agents.nop.NopAgent.setup", AsyncMock(side_effect=lambda **_: events.append("agent")))
+
+    errors = await run_job(tmp_path, dict.fromkeys(("queued", "large"), "build_timeout_sec = 2"))
+
+    assert (errors["queued"], events) == (None, ["started", "agent"])
+    assert "no node is large enough" in errors["large"].exception_traceback
+
+
+async def test_unsupported_tasks_fail_their_own_trials(tmp_path):
+    environments = {
+        "hosts": 'network_mode = "allowlist"\nallowed_hosts = ["a.example"]',
+        "phases": '[agent]\nnetwork_mode = "no-network"',
+        "tpu": 'tpu = {type = "v6e", topology = "2x4"}',
+    }
+
+    errors = await run_job(tmp_path, environments)
+
+    assert [errors[name].exception_type for name in environments] == ["SandboxBuildFailedError"] * 3
 
 
 async def test_trial_that_cannot_be_checked_for_kills_is_not_graded(started, tmp_path):

@@ -15,7 +15,7 @@ from tests.support.inspect_fakes import Cluster
 
 CPU = "SANDBERTH_INSPECT_CPU"
 RESERVE = "SANDBERTH_INSPECT_RESERVE_CPU"
-RESERVED = {RESERVE: "true"}
+SHARED = {RESERVE: "false"}
 
 
 def planner(variables, default, **others):
@@ -32,7 +32,7 @@ async def created(variables, default, ids="0 0 0", **others):
 
 def cpus_of(fields):
     """Return the request and the limit of each container."""
-    spec = fields["template"].get("spec", fields["template"])
+    spec = fields["template"]["spec"]
     return [(each["resources"]["requests"]["cpu"], each["resources"]["limits"]["cpu"]) for each in spec["containers"]]
 
 
@@ -41,18 +41,18 @@ def cpus_of(fields):
     ("keys", "variables", "cpu"),
     [({}, {}, "1"), ({"cpus": 0.4}, {}, "400m"), ({}, {CPU: "4"}, "4"), ({"cpus": 2}, {CPU: "4"}, "2")],
 )
-async def test_default_service_requests_its_whole_limit_if_cpu_is_reserved(default, keys, variables, cpu):
-    assert cpus_of(await created(variables | RESERVED, default | keys)) == [(cpu, cpu)]
+async def test_default_service_requests_its_whole_limit_by_default(default, keys, variables, cpu):
+    assert cpus_of(await created(variables, default | keys)) == [(cpu, cpu)]
 
 
 async def test_other_service_requests_its_whole_limit_only_if_it_sets_cpus():
-    fields = await created({CPU: "4"} | RESERVED, {}, db={"cpus": 2}, web={})
+    fields = await created({CPU: "4"}, {}, db={"cpus": 2}, web={})
 
     assert cpus_of(fields) == [("4", "4"), ("2", "2"), ("100m", "4")]
 
 
-@pytest.mark.parametrize(("text", "is_on"), [("", False), ("0", False), ("False", False), (" 1", True), ("YES", True)])
-async def test_plain_service_keeps_the_form_that_pools_serve_unless_the_variable_is_true(text, is_on):
+@pytest.mark.parametrize(("text", "is_on"), [("", True), ("0", False), ("False", False), (" 1", True), ("YES", True)])
+async def test_plain_service_shares_its_cpu_only_if_the_variable_is_false(text, is_on):
     assert ("image" in await created({RESERVE: text}, {})) != is_on
 
 
@@ -64,11 +64,11 @@ def test_variable_with_another_value_is_rejected_by_name():
 async def test_plain_service_with_reserved_cpu_keeps_its_other_settings():
     keys = {"environment": {"A": "$$(B)"}, "network_mode": "none", "gpus": 1, "runtime": "gvisor", "image": "a"}
 
-    fields = await created(RESERVED, keys, ids="7 8 8")
+    fields = await created({}, keys, ids="7 8 8")
 
-    (container,) = fields["template"]["containers"]
+    (container,) = fields["template"]["spec"]["containers"]
     assert fields.keys() == {"template", "network", "recovery", "keep_alive", "labels", "annotations"}
-    assert fields["template"]["runtimeClassName"] == "gvisor"
+    assert fields["template"]["spec"]["runtimeClassName"] == "gvisor"
     assert container["env"] == [{"name": "A", "value": "$$(B)"}]
     assert container["resources"]["limits"] == {"cpu": "1", "memory": "4Gi", "nvidia.com/gpu": "1"}
     assert (container["imagePullPolicy"], container["securityContext"]["runAsUser"]) == ("IfNotPresent", 0)
@@ -76,7 +76,7 @@ async def test_plain_service_with_reserved_cpu_keeps_its_other_settings():
 
 async def test_impossible_size_with_reserved_cpu_names_its_field():
     with pytest.raises(InvalidSandbox, match="cpu must be a quantity"):
-        await created(RESERVED, {"cpus": 200_000})
+        await created({}, {"cpus": 200_000})
 
 
 async def warnings_after_two_timeouts(caplog, plan, index=0):
@@ -91,13 +91,13 @@ async def warnings_after_two_timeouts(caplog, plan, index=0):
 @pytest.mark.parametrize(
     ("variables", "keys", "names_reserving", "names_the_limit"),
     [
-        ({}, {"cpus": 1}, True, False),
-        ({}, {}, True, True),
-        ({CPU: "4"}, {}, True, False),
-        ({CPU: "4"}, {"hostname": "box"}, True, False),
-        (RESERVED, {}, False, True),
-        (RESERVED, {"cpus": 1}, False, False),
-        ({}, {"cpus": 1, "hostname": "box"}, False, False),
+        (SHARED, {"cpus": 1}, True, False),
+        (SHARED, {}, True, True),
+        (SHARED | {CPU: "4"}, {}, True, False),
+        (SHARED | {CPU: "4"}, {"hostname": "box"}, True, False),
+        ({}, {}, False, True),
+        ({}, {"cpus": 1}, False, False),
+        (SHARED, {"cpus": 1, "hostname": "box"}, False, False),
     ],
 )
 async def test_first_timeout_warns_if_cpu_is_shared_or_limited_by_default(
@@ -110,7 +110,7 @@ async def test_first_timeout_warns_if_cpu_is_shared_or_limited_by_default(
 
 
 async def test_timeout_in_another_service_advises_its_own_cpus(caplog):
-    (message,) = await warnings_after_two_timeouts(caplog, planner(RESERVED, {}, web={})(), index=1)
+    (message,) = await warnings_after_two_timeouts(caplog, planner({}, {}, web={})(), index=1)
 
     assert "give the service `cpus`" in message
 
@@ -134,7 +134,7 @@ def template(resources):
 async def test_manifest_ignores_the_variable_and_its_timeouts_advise_a_template(caplog, tmp_path, spec, warns):
     file = tmp_path / "sandberth.yaml"
     file.write_text(f"{{apiVersion: sandberth.dev/v1alpha1, kind: Sandbox, spec: {spec}}}")
-    plan = plan_of(str(file), RESERVED)
+    plan = plan_of(str(file), SHARED)
 
     await warnings_after_two_timeouts(caplog, plan)
 

@@ -35,7 +35,12 @@ def config_of(folder, name, text):
     [
         ("python:3.12", None, {}, "set SANDBERTH_INSPECT_MEMORY=1536m"),
         ("Dockerfile", "FROM python", {}, "set SANDBERTH_INSPECT_MEMORY=1536m"),
-        ("compose.yaml", SERVICE, CAP, "set `mem_reservation: 1536m` in the Compose file"),
+        (
+            "compose.yaml",
+            SERVICE,
+            {"SANDBERTH_INSPECT_MEMORY": "1g"},
+            "set `mem_reservation: 1536m` in the Compose file",
+        ),
         ("compose.yaml", f"{SERVICE}    mem_limit: 6g\n", CAP, "set SANDBERTH_INSPECT_MAX_RESERVED_MEMORY=1536m"),
         ("sandberth.yaml", MANIFEST, {}, "set `memory: 1536Mi` in sandberth.yaml"),
     ],

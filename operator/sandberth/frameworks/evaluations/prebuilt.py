@@ -1,4 +1,4 @@
-"""Finds the ENTRYPOINT of an image that was not built here, which Kubernetes does not tell.
+"""Finds the ENTRYPOINT and HEALTHCHECK of an image that was not built here, which Kubernetes does not tell.
 
 As under Docker, a local copy of the image comes before the registry. Nothing is pulled, because the images of one
 evaluation can take terabytes.

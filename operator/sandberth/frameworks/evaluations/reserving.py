@@ -1,12 +1,16 @@
-"""Turns a Sandbox with `image` into the same Pod as a template, whose CPU request is not overcommitted."""
+"""Sets what a sample's Pod requests. Only the requests of a template are taken as they are, and not overcommitted."""
 
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
-from typing import cast
+from typing import Any, Literal, cast
 
 from pydantic import ValidationError
 
 from sandberth.client import InvalidSandbox, SandboxFields
+from sandberth.client.commands.podspec import amounts_of
 from sandberth.client.fields import sandbox_body
+from sandberth.client.milestones import default_container_name
+from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.building import base_pod_spec
 from sandberth.kube.resources.sandbox import SandboxSpec
@@ -21,7 +25,9 @@ _IMAGE_FIELDS = frozenset(
 )
 
 
-def as_template(fields: SandboxFields, namespace: str, name: str) -> SandboxFields:
+def as_template(
+    fields: SandboxFields, namespace: str, name: str, host_aliases: Sequence[Mapping[str, Any]] = ()
+) -> SandboxFields:
     """Return the fields of the Sandbox with this name in the form of a template. Raises InvalidSandbox."""
     of_image = {key: value for key, value in fields.items() if key in _IMAGE_FIELDS}
     others = {key: value for key, value in fields.items() if key not in _IMAGE_FIELDS}
@@ -32,4 +38,36 @@ def as_template(fields: SandboxFields, namespace: str, name: str) -> SandboxFiel
         problems = {".".join(map(str, ("spec", *each["loc"]))): each["msg"] for each in error.errors()}
         raise InvalidSandbox(namespace, name, problems) from error
     pod_spec = base_pod_spec(spec, RunAs(spec.run_as or RunAs.ROOT))
-    return cast("SandboxFields", others | {"template": pod_spec})
+    if host_aliases:
+        pod_spec["hostAliases"] = list(host_aliases)
+    return cast("SandboxFields", others | {"template": {"spec": pod_spec}})
+
+
+def request_the_least(template: Mapping[str, Any]) -> None:
+    """Lower the requests of all containers to the least that the teams' LimitRange allows. Their limits stay."""
+    spec = template["spec"]
+    for container in (*spec.get("initContainers", ()), *spec["containers"]):
+        container["resources"]["requests"] |= {"cpu": "1m", "memory": "4Mi"}
+
+
+def requests_its_limit(fields: SandboxFields, resource: Literal["cpu", "memory"]) -> bool:
+    """Return whether the main container of a Sandbox manifest requests all of a resource that it may use."""
+    if "template" not in fields:
+        limit = fields.get("memory_limit")
+        return resource == "memory" and (limit is None or whole_bytes(limit) <= whole_bytes(fields.get("memory", 0)))
+    pod_spec = fields["template"]["spec"]
+    name = default_container_name(fields["template"], fields.get("annotations") or {})
+    container: Mapping[str, Any] = next((each for each in pod_spec["containers"] if each.get("name") == name), {})
+    return _requests_its_limit(container, resource) or _requests_its_limit(pod_spec, resource)
+
+
+def _requests_its_limit(container_or_pod: Mapping[str, Any], resource: str) -> bool:
+    amount = cpu_millicores if resource == "cpu" else whole_bytes
+    try:
+        limit = amounts_of(container_or_pod, "limits").get(resource)
+        request = amounts_of(container_or_pod, "requests").get(resource, limit)
+        if limit is None:  # Without a limit, only its node can have killed it for memory.
+            return resource == "cpu" and request is not None
+        return amount(request or 0) >= amount(limit)
+    except (AttributeError, QuantityError):
+        return False  # The cluster will reject these resources, and name the field.

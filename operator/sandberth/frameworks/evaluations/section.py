@@ -11,6 +11,7 @@ from typing import Any, NoReturn
 
 from sandberth.frameworks.evaluations.framework import Framework
 from sandberth.frameworks.evaluations.plan import ConfigError
+from sandberth.frameworks.evaluations.private import derived
 from sandberth.frameworks.evaluations.variables import Variables
 
 _MANIFEST_FIX = ", or use a Sandbox manifest with a podTemplate instead of the Compose file"
@@ -42,6 +43,15 @@ class Source:
     warnings: list[str]
     framework: Framework
 
+    @property
+    def accepts_differences(self) -> bool:
+        return accepts_differences(self.framework, self.variables.values)
+
+
+def accepts_differences(framework: Framework, values: Mapping[str, str]) -> bool:
+    name = framework.names.accept_differences
+    return switch(values.get(name, ""), name, default=False)
+
 
 def size_bytes(text: str, name: str) -> int | None:
     """Return the bytes of a size such as 512m or 2Gi, or None for an empty text."""
@@ -54,9 +64,9 @@ def size_bytes(text: str, name: str) -> int | None:
     return amount
 
 
-def switch(text: str, name: str) -> bool:
-    """Return the value of a variable that is true or false. An empty one is false."""
-    words = _FLAGS | {"1": True, "0": False, "": False}
+def switch(text: str, name: str, *, default: bool) -> bool:
+    """Return the value of a variable that is true or false, or `default` if it is empty."""
+    words = _FLAGS | {"1": True, "0": False, "": default}
     word = text.strip().lower()
     if word not in words:
         raise ConfigError(f"{name} must be true or false, not {text!r}")
@@ -90,6 +100,12 @@ class Section:
 
     def warn(self, key: str, difference: str) -> None:
         self.source.warnings.append(f"{self.path(key)} {difference}")
+
+    def reject_difference(self, key: str, difference: str) -> None:
+        """Reject a key that could give another result than under Docker, or only warn if the user accepts that."""
+        if not self.source.accepts_differences:
+            self.reject(key, f"{difference}. {self.source.framework.acceptance}")
+        self.warn(key, difference)
 
     def reject_rest(self) -> None:
         if problems := [
@@ -158,8 +174,8 @@ class Section:
         if not isinstance(value, list):
             self.reject(key, "must be a map, or a list of NAME=value")
         texts = (self.as_text(f"{key}[{index}]", each) for index, each in enumerate(value))
-        split = (re.split(f"[{separators}]", text, maxsplit=1) for text in texts)
-        return [(name, rest[0] if rest else None) for name, *rest in split]
+        split = ((text, *re.split(f"[{separators}]", text, maxsplit=1)) for text in texts)
+        return [(str.__str__(name), derived(rest[0], text) if rest else None) for text, name, *rest in split]
 
     def file(self, text: str) -> Path:
         return Path(os.path.realpath(self.source.folder / os.path.expanduser(text.replace("\0", "?"))))  # noqa: PTH111
@@ -179,7 +195,7 @@ class Section:
             if rest[0] in "\\'\"`()":
                 self.reject(key, f"cannot be split into words at {rest[0]}; write it as a list")
             self.warn(key, "ends at its first ; & | < or >, as under Docker. To run all of it, use `sh -c`")
-        return words
+        return [derived(word, value) for word in words]
 
     def flag(self, key: str) -> bool:
         text = self.text(key).lower() or "false"

@@ -10,6 +10,13 @@ if find_spec("harbor") is None:
         "Harbor is not installed. It needs Python 3.12 or later; with that, run pip install '.[harbor]'", name="harbor"
     )
 
-from sandberth.frameworks.harbor.environment import SandberthEnvironment
+try:
+    from sandberth.frameworks.harbor.environment import SandberthEnvironment
+except ImportError as error:
+    if not (error.name or "").startswith("harbor"):
+        raise
+    raise ImportError(
+        f"Sandberth needs Harbor 0.26.0 or later, and the installed one is too old: {error}", name="harbor"
+    ) from error
 
 __all__ = ["SandberthEnvironment"]
