@@ -11,7 +11,7 @@ Words = Sequence[str] | Sequence[str | os.PathLike[str]]
 Env = Mapping[str, str] | Mapping[str, str | None] | None
 Timeout = float | timedelta | None
 User = str | int | None
-KillScope = Literal["all", "group"]
+KillScope = Literal["all", "group", "foreground"]
 
 # Linux accepts arguments and variables of 128 KiB each, including a final zero, and by default of 2 MiB in total.
 _MAX_WORD_BYTES = 128 * 1024 - 1
@@ -136,8 +136,8 @@ def bytes_of(argument: str, content: object) -> bytes:
 
 
 def check_kill_scope(kill: object) -> None:
-    if kill not in ("all", "group"):
-        raise ValueError(f'kill must be "all" or "group", not {kill!r}')
+    if kill not in ("all", "group", "foreground"):
+        raise ValueError(f'kill must be "all", "group" or "foreground", not {kill!r}')
 
 
 def check_byte_limit(argument: str, limit: object) -> None:

@@ -1,5 +1,6 @@
 # Ends the processes of one command. A process belongs to it if it has the command's mark, or if its parent or the
 # leader of its session belongs to it. If $sb_scope is "group", only the wrapper's children and their process groups do.
+# With "foreground", their background jobs are left out.
 
 sb_denied=2 sb_scope=all
 
@@ -24,10 +25,17 @@ sb_is_marked() {
   return 1
 }
 
+# Succeeds if the process that sb_signal_all has just read is an orphan, or ignores HUP or INT, as after nohup or "&".
+sb_is_background_job() {
+  case $found in *" $parent "*) [ $((ignored & 3)) != 0 ] || return ;; esac
+  sb_is_marked $folder
+}
+
 # Succeeds if the process that sb_signal_all has just read belongs to the command.
 sb_belongs() {
-  if [ $sb_scope = group ]; then
-    case $found in *" $group "*) ;; *) [ $parent = $wrapper ] ;; esac
+  if [ $sb_scope != all ]; then
+    [ $parent != $wrapper ] || return 0
+    case $found in *" $group "*) [ $sb_scope = group ] || ! sb_is_background_job ;; *) return 1 ;; esac
   else
     case $found in *" $parent "* | *" $session "*) ;; *) sb_is_marked $folder ;; esac
   fi
@@ -42,7 +50,7 @@ sb_signal_all() {
     while IFS= read -r line; do stat=$line; done <$folder/stat
     [ -n "$stat" ] && [ $pid != "$caller" ] || continue
     set -- ${stat##*) }
-    state=$1 parent=$2 group=$3 session=$4
+    state=$1 parent=$2 group=$3 session=$4 ignored=${31}
     case $found in
       *" $pid "*) ;;
       *) sb_belongs || continue; found="$found$pid " found_more=yes ;;
