@@ -4,9 +4,15 @@ from msgspec.structs import replace
 
 from sandberth.kube import names
 from sandberth.kube.resources.podmodel import ContainerState, ContainerStatus, Terminated, Waiting
-from sandberth.kube.resources.pods import INIT_CONTAINER_ERROR, NETWORK_CHECK_FAILED, ORDINARY_WAITS, UNSEEN_EXITS
+from sandberth.kube.resources.pods import (
+    INIT_CONTAINER_ERROR,
+    NETWORK_CHECK_FAILED,
+    NETWORK_CHECK_LACKS_IMAGE,
+    UNSEEN_EXITS,
+)
 
 _HOW_TO_SKIP = "the operator's --trust-network-policies turns the check off"
+_PULL_FAILURES = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull"})
 
 
 def with_check_explained(init: list[ContainerStatus]) -> list[ContainerStatus]:
@@ -28,8 +34,8 @@ def _explained(check: ContainerStatus) -> ContainerStatus:
         state = ContainerState(waiting=Waiting(INIT_CONTAINER_ERROR, _failure_message(last_exit)))
     elif state.terminated is not None and _is_failure(state.terminated):
         state = ContainerState(terminated=replace(state.terminated, message=_failure_message(state.terminated)))
-    elif state.waiting is not None and state.waiting.reason not in ORDINARY_WAITS:
-        message = f"{state.waiting.message}; the network check needs the operator's image, and {_HOW_TO_SKIP}"
+    elif state.waiting is not None and state.waiting.reason in _PULL_FAILURES:
+        message = f"{state.waiting.message}; {NETWORK_CHECK_LACKS_IMAGE}, and {_HOW_TO_SKIP}"
         state = ContainerState(waiting=Waiting(state.waiting.reason, message))
     return replace(check, state=state, restart_count=0)
 
@@ -39,5 +45,8 @@ def _is_failure(ended: Terminated) -> bool:
 
 
 def _failure_message(ended: Terminated) -> str:
-    cause = ended.message.strip() or f"exit code {ended.exit_code}, {ended.reason}"
+    if ended.reason == "OOMKilled":
+        cause = "it ran out of memory, so raise the memory limit of the Sandbox's first container, which it shares"
+    else:
+        cause = ended.message.strip() or f"exit code {ended.exit_code}, {ended.reason}"
     return f"{NETWORK_CHECK_FAILED}: {cause}; {_HOW_TO_SKIP}"

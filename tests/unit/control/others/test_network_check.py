@@ -26,8 +26,8 @@ def _slower_polls():
         yield
 
 
-def set_up(cluster, nodes, *, ignoring="", check=CHECK):
-    """Add nodes, of which those in `ignoring` enforce no policy, and do what the network controller would."""
+def set_up(cluster, nodes, *, ignoring="", check=CHECK, failure=STILL_OPEN):
+    """Add nodes, and do what the network controller would. On those in `ignoring`, a check ends in `failure`."""
     networks = cluster.leader.state.networks
     networks.why_unreadable = lambda: ""
     networks.namespaces.observe(NamespaceFacts("uid", "team", 1, names.Network.OPEN, None, is_terminating=False))
@@ -41,8 +41,9 @@ def set_up(cluster, nodes, *, ignoring="", check=CHECK):
     def fail(path, uid):
         if path in api.pods and api.pods[path].uid == uid:
             is_repeated = api.objects[path]["spec"]["restartPolicy"] != "Never"
-            repeated = {"state": kubelet.waiting("CrashLoopBackOff"), "lastState": STILL_OPEN, "restartCount": 1}
-            report(path, "Pending" if is_repeated else "Failed", repeated if is_repeated else {"state": STILL_OPEN})
+            repeated = {"state": kubelet.waiting("CrashLoopBackOff"), "lastState": failure, "restartCount": 1}
+            phase = "Pending" if is_repeated or "waiting" in failure else "Failed"
+            report(path, phase, repeated if is_repeated else {"state": failure})
 
     def report(path, phase, check_status):
         status = kubelet.status(phase, kubelet.waiting("PodInitializing"), podIP="10.0.0.9")
@@ -117,6 +118,28 @@ async def test_sandboxes_leave_a_node_that_ignores_policies_without_closing_it_t
         assert not cluster.leader.state.fleet.starts.failing()
 
 
+@pytest.mark.parametrize(
+    ("failure", "advice"),
+    [
+        ({"waiting": {"reason": "ErrImagePull", "message": "401 Unauthorized"}}, "needs the operator's image"),
+        ({"terminated": {"exitCode": 137, "reason": "OOMKilled"}}, "raise the memory limit"),
+    ],
+)
+@in_virtual_time
+async def test_check_that_cannot_run_is_explained_and_closes_no_node(failure, advice):
+    async with virtual_cluster() as cluster:
+        set_up(cluster, "ab", ignoring="ab", failure=failure)
+        for number in range(8):
+            cluster.submit("team", f"box-{number}", CLOSED)
+        await asyncio.sleep(60)
+
+        cluster.submit("team", "open", a_spec())
+        await asyncio.sleep(5)
+
+        assert advice in json.dumps(status_of(cluster, "box-0"))
+        assert not cluster.leader.state.fleet.starts.failing()
+
+
 @in_virtual_time
 async def test_check_that_the_kubelet_repeats_is_named_while_the_sandbox_waits_and_at_its_deadline():
     async with virtual_cluster() as cluster:
@@ -141,6 +164,7 @@ async def test_warm_pods_without_the_check_are_replaced_and_running_sandboxes_st
         cluster.submit("team", "old", CLOSED)
         await asyncio.sleep(5)
 
+        cluster.leader.state.settings = Settings()
         cluster.leader.state.networks.check = CHECK
         cluster.submit("team", "new", CLOSED)
         await asyncio.sleep(20)
