@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from sandberth.cli.doctor.checks.waiting import _waits_seconds
+from sandberth.cli.doctor.checks.waiting import _needs_node, _waits_seconds
 from sandberth.kube.api.errors import ApiError
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
@@ -137,7 +137,7 @@ async def test_time_that_a_sandbox_spends_suspended_does_not_count_as_waiting_ti
 
     await change(harness, suspended=True)
     assert harness.reconciler.demands.demands_without_node() == []
-    assert _waits_seconds(harness.sandbox(), later) == 0
+    assert not _needs_node(harness.sandbox())
     harness.state.wall_s = lambda: later.timestamp() - 5
     await change(harness, suspended=False)
 
