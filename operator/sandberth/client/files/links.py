@@ -1,5 +1,6 @@
 """Finds the links that lead out of a downloaded folder. A later copy, or any other program, would follow them."""
 
+import errno
 import os
 from pathlib import Path
 
@@ -20,4 +21,15 @@ def may_lead_out(link_text: str, depth: int) -> bool:
 
 def leads_out(path: str, root: str) -> bool:
     """Follow an existing link. It may pass through one of the user's own, such as the `python` of a venv."""
+    if _is_endless(path):  # No program can follow it, and `realpath` would exceed the recursion limit.
+        return False
     return not Path(os.path.realpath(path)).is_relative_to(os.path.realpath(root))
+
+
+def _is_endless(path: str) -> bool:
+    """Return whether a link starts a loop, or a chain that is longer than the system follows."""
+    try:
+        Path(path).stat()
+    except OSError as error:
+        return error.errno == errno.ELOOP
+    return False

@@ -127,3 +127,12 @@ def test_users_own_link_stays_but_no_new_link_leads_through_it(tmp_path):
     unpack(io.BytesIO(archive(*entries)), tmp_path)
 
     assert [path.name for path in tmp_path.iterdir()] == ["python"]
+
+
+def test_chain_of_links_that_is_too_long_to_follow_does_not_hide_one_that_leads_out(tmp_path):
+    (tmp_path / "python").symlink_to("/usr/bin/python3")
+    chain = [(LINK, f"./{number}", str(number + 1)) for number in range(1100)]
+
+    unpack(io.BytesIO(archive((FOLDER, ".", ""), *chain, (LINK, "./result", "python"))), tmp_path)
+
+    assert not (tmp_path / "result").is_symlink()
