@@ -10,12 +10,9 @@ from sandberth import AsyncClient, AsyncSandbox
 IMAGE = "registry.example/agent:1"
 PREFIX = "held"
 ALL_OPEN = "All Sandboxes are open."
-# The default period would make the check take over an hour. With this one, 3,000 Sandboxes cost more writes a second
-# than 20,000 do by default.
-KEEP_ALIVE_SECONDS = 200
 
 
-async def hold(kubeconfig: Path, count: int) -> None:
+async def hold(kubeconfig: Path, count: int, keep_alive_seconds: float) -> None:
     opened = 0
 
     async def keep_open(sandbox: AsyncSandbox, item: int) -> None:
@@ -26,14 +23,15 @@ async def hold(kubeconfig: Path, count: int) -> None:
         await asyncio.Event().wait()
 
     async with AsyncClient(kubeconfig=kubeconfig) as client:
-        await client.map(keep_open, range(count), IMAGE, limit=count, prefix=PREFIX, keep_alive=KEEP_ALIVE_SECONDS)
+        await client.map(keep_open, range(count), IMAGE, limit=count, prefix=PREFIX, keep_alive=keep_alive_seconds)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("kubeconfig", type=Path)
     parser.add_argument("count", type=int)
+    parser.add_argument("keep_alive_seconds", type=float)
     given = parser.parse_args()
     logging.basicConfig(format="%(levelname)s %(message)s")
     logging.captureWarnings(True)
-    asyncio.run(hold(given.kubeconfig, given.count))
+    asyncio.run(hold(given.kubeconfig, given.count, given.keep_alive_seconds))

@@ -28,11 +28,14 @@ from tests.long.chaos.waiting import until
 from tests.long.running import run_script
 from tests.long.scale import renewals, testbed
 from tests.long.scale.footprint import Footprint, warnings_by_kind
-from tests.long.scale.holder import ALL_OPEN, KEEP_ALIVE_SECONDS
+from tests.long.scale.holder import ALL_OPEN
 from tests.long.scale.scale import print_result
 
 MAX_WRITES_PER_SECOND = 100
-MAX_CLEANUP_SECONDS = 2 * KEEP_ALIVE_SECONDS
+# The default period would make the check take over an hour. With this one, 3,000 Sandboxes cost more writes a second
+# than 20,000 do by default.
+KEEP_ALIVE_SECONDS = 200.0
+MAX_CLEANUP_PERIODS = 2
 BURST_OUTAGE_SECONDS = 2.0
 WRITES_PER_RENEWAL = 2  # The client patches the spec, and the operator then writes the status.
 MEASURED_INTERVALS = 2
@@ -121,11 +124,11 @@ class KeepAliveCheck:
         if running != self.open_count:
             self.misses.append(f"the outage cost {self.open_count - running:,} running Sandboxes")
 
-    async def check_cleanup(self) -> None:
+    async def check_cleanup(self, max_seconds: float) -> None:
         self._require_client()
         self.client.kill()
         began = time.monotonic()
-        async with waiting_for("the killed client's Sandboxes to be deleted", MAX_CLEANUP_SECONDS):
+        async with waiting_for("the killed client's Sandboxes to be deleted", max_seconds):
             while await renewals.take_snapshot(self.admin):  # noqa: ASYNC110 - Nothing here watches Sandboxes.
                 await asyncio.sleep(renewals.POLL_SECONDS)
         print_result("client killed, until all are marked for deletion", f"{time.monotonic() - began:.0f} s")
@@ -138,10 +141,12 @@ class KeepAliveCheck:
             raise CheckFailedError(f"the client has exited; see {self.client.log}")
 
 
-async def run_check(cluster: LocalCluster, open_count: int, outage_seconds: float, cleanup: ExitStack) -> None:
+async def run_check(
+    cluster: LocalCluster, open_count: int, keep_alive_seconds: float, outage_seconds: float, cleanup: ExitStack
+) -> None:
     """Run all steps and print their figures. Raises CheckFailedError."""
     operator = testbed.electing_operator(cluster)
-    client, relay = testbed.member_client(cluster, open_count, cleanup)
+    client, relay = testbed.member_client(cluster, open_count, keep_alive_seconds, cleanup)
     footprints = {"operator": Footprint(operator.program), "client": Footprint(client)}
     samplers = [each.run() for each in footprints.values()]
 
@@ -157,7 +162,7 @@ async def run_check(cluster: LocalCluster, open_count: int, outage_seconds: floa
             print_footprints("in the steady state")
             await check.check_outage(outage_seconds)
             print_footprints("after the outage")
-            await check.check_cleanup()
+            await check.check_cleanup(MAX_CLEANUP_PERIODS * keep_alive_seconds)
     finally:
         operator.end()
         if client.process is not None:
@@ -178,12 +183,13 @@ def print_warnings(client: Program) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--sandboxes", type=int, default=3000, help="how many the client opens")
+    parser.add_argument("--keep-alive-seconds", type=float, default=KEEP_ALIVE_SECONDS)
     parser.add_argument("--outage-seconds", type=float, default=180)
     given = parser.parse_args()
     try:
         with ExitStack() as cleanup:
             cluster = testbed.start_cluster(given.sandboxes, cleanup)
-            asyncio.run(run_check(cluster, given.sandboxes, given.outage_seconds, cleanup))
+            asyncio.run(run_check(cluster, given.sandboxes, given.keep_alive_seconds, given.outage_seconds, cleanup))
     except CheckFailedError as error:
         print(f"FAILED: {error}\nThe logs are in {cluster.directory / 'logs'}")
         return 1
