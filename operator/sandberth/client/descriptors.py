@@ -3,12 +3,12 @@
 import os
 import sys
 
-USUAL_LIMIT = 1024
+_USUAL_LIMIT = 1024
 
 
 def descriptor_limit() -> int:
     if not hasattr(os, "sysconf"):  # Windows has neither this nor such a limit.
-        return USUAL_LIMIT
+        return _USUAL_LIMIT
     limit = os.sysconf("SC_OPEN_MAX")
     is_unlimited = limit < 0
     return sys.maxsize if is_unlimited else limit

@@ -75,9 +75,7 @@ class Sockets:
                         return await stack.enter_async_context(opening)
                     except (ApiError, NotConnected) as error:
                         self.requests.outages.record(error)
-                        if isinstance(error, ApiError) and not self._is_worth_retrying(
-                            error, is_repeatable=is_repeatable
-                        ):
+                        if isinstance(error, ApiError) and self._is_final(error, is_repeatable=is_repeatable):
                             raise self._rejection(error, subresource) from error
                         failures += 1
                         last_error = error
@@ -97,10 +95,10 @@ class Sockets:
             if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND} or error.node_lacks_address:
                 raise self._rejection(error, subresource) from error
 
-    def _is_worth_retrying(self, error: ApiError, *, is_repeatable: bool) -> bool:
+    def _is_final(self, error: ApiError, *, is_repeatable: bool) -> bool:
         if is_outage(error) and not is_repeatable:
-            return False  # A proxy also answers 503 if its connection broke after it had passed the request on.
-        return error.status in _BUSY_CODES or self.requests.outages.may_explain(error)
+            return True  # A proxy also answers 503 if its connection broke after it had passed the request on.
+        return error.status not in _BUSY_CODES and not self.requests.outages.may_explain(error)
 
     def _rejection(self, error: ApiError, subresource: str) -> SandberthError:
         if _is_from_node(error):

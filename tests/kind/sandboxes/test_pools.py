@@ -56,7 +56,7 @@ def test_program_and_exec_see_the_same_environment_variables_after_warm_and_cold
 
 
 def test_text_reaches_the_program_and_a_terminal_unchanged_after_warm_and_cold_starts(cluster, namespace, client):
-    pod = ready_pod(cluster, namespace, "OnClaim", image=IMAGE)
+    pod = ready_pod(cluster, namespace, "OnClaim", any_variables=True, image=IMAGE)
     text = "pa$$word $(HOME) $(KEY) $$(KEY) $"
     env = {"KEY": "made-up", "TEXT": text}
     command = ["sh", "-c", 'printf "%s|%s\\n" "$0" "$TEXT"; exec sleep 600']

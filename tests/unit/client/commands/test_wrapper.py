@@ -136,6 +136,27 @@ async def test_killing_only_the_group_spares_a_daemon_which_can_still_print(sand
     await sandbox.exec(["sh", "-c", "until [ -e printed ]; do sleep 0.05; done"], timeout=20)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("resumable", [True, False])
+async def test_killing_only_the_foreground_spares_background_jobs_and_orphans(sandbox, tmp_path, resumable):
+    lines = (
+        "job='echo $$ >$0; exec sleep 20'",
+        'sh -c "$job" background &',
+        'nohup sh -c "$job" nohup &',
+        """python3 -c 'import subprocess, sys; subprocess.Popen(sys.argv[1:])' sh -c "$job" orphan""",
+        'sh -c "$job" first | sh -c "$job" second',
+    )
+    script = "\n".join(lines)
+
+    with pytest.raises(ExecTimeout) as raised:
+        await sandbox.exec(["sh", "-c", script], kill="foreground", timeout=2, resumable=resumable)
+
+    names = ("background", "nohup", "orphan", "first", "second")
+    survivors = [name for name in names if is_alive((tmp_path / name).read_text())]
+    assert survivors == ["background", "nohup", "orphan"]
+    assert raised.value.killed
+
+
 async def test_exec_with_truncate_lets_a_noisy_command_end_and_keeps_whole_characters_of_each_streams_end(sandbox):
     script = "yes | head -c 300000; printf 'ééé!'; yes | head -c 300000 >&2; printf 123456 >&2; exit 3"
 

@@ -3,12 +3,12 @@
 from contextlib import nullcontext
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from sandberth.cli.sandboxes.shell import following, streams
-from sandberth.client import AsyncProcess, SandberthError, SandboxFailed
+from sandberth.client import AsyncProcess, Exit, SandberthError, SandboxFailed
 from sandberth.client.exitwaiting import wait_for_exit
 from tests.support.ended_pods import an_ended_pod, locator_of
 
@@ -45,5 +45,8 @@ async def test_run_command_returns_255_if_the_program_exits_with_it(stdin, tty):
 
 
 async def test_run_command_fails_after_a_successful_program_if_its_log_had_a_gap():
+    sandbox = a_sandbox_that_ends(0, "Completed", has_gap=True)
+    sandbox.wait_exit = AsyncMock(return_value=Exit(0, "Completed", ""))
+
     with pytest.raises(SandberthError, match=r"exited with code 0.*gap"):
-        await following.follow_program(a_sandbox_that_ends(0, "Completed", has_gap=True), stdin=False, tty=False)
+        await following.follow_program(sandbox, stdin=False, tty=False)
