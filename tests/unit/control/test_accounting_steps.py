@@ -89,6 +89,19 @@ async def test_created_pod_is_added_optimistically_before_any_report_has_it():
 
 
 @in_virtual_time
+async def test_new_leader_adds_the_pods_that_no_report_has_yet():
+    async with one_node() as cluster:
+        cluster.submit("team", "box", SPEC)
+        await asyncio.sleep(3)
+
+        await cluster.restart()
+        await asyncio.sleep(1)
+
+        assert load(cluster, AccountingMode.METRICS) == 0
+        assert load(cluster, AccountingMode.OPTIMISTIC) == CPU
+
+
+@in_virtual_time
 async def test_deleted_pod_is_removed_optimistically_while_it_still_terminates():
     async with one_node() as cluster:
         cluster.api.grace_seconds = 10
