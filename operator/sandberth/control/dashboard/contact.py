@@ -30,17 +30,13 @@ class ApiContact:
         self._state = state
         self._contact_s = state.now_s()
         self.outage: Outage | None = None
-        # From the beginning of the last outage until shortly after its end, reports could not be expected.
-        self._reports_blocked_s = self._contact_s
         self._recovered_at_s = self._contact_s
         state.stores.pods.subscribe(lambda *_: self._note_contact())
         state.stores.capacities.subscribe(lambda *_: self._note_contact())
 
-    def reports_due_s(self) -> float:
-        """Return the time up to which reports could arrive. One that is missing since then is no reporter's fault."""
-        now_s = self._state.now_s()
-        has_recovered = self.outage is None and now_s >= self._recovered_at_s
-        return now_s if has_recovered else self._reports_blocked_s
+    def expects_reports(self) -> bool:
+        """Return False during an outage and shortly after it, when a stale report is no reporter's fault."""
+        return self.outage is None and self._state.now_s() >= self._recovered_at_s
 
     async def run(self) -> None:
         """Check the contact whenever the watches are quiet, until cancelled."""
@@ -57,14 +53,9 @@ class ApiContact:
             # A busy API server may throttle or delay this read while the watches still work.
             is_throttled = isinstance(error, ApiError) and error.status == HTTPStatus.TOO_MANY_REQUESTS
             if not is_throttled and self._contact_s == contact_before_s:
-                self._note_failure(error)
+                self.outage = Outage(str(error), self._contact_s)
                 return
         self._note_contact()
-
-    def _note_failure(self, error: SandberthError) -> None:
-        # If the API server fails again before the reporters have recovered, the earlier outage still excuses them.
-        self._reports_blocked_s = min(self.reports_due_s(), self._contact_s)
-        self.outage = Outage(str(error), self._contact_s)
 
     def _note_contact(self) -> None:
         self._contact_s = self._state.now_s()

@@ -103,7 +103,8 @@ class DashboardService:
         )
         found = [] if readiness.problem is None else [f"This replica is not ready: {readiness.problem}"]
         found += problems.flag_problems((*state.ignored_flags, *state.implausible_flags))
-        found += problems.node_problems(state.fleet.nodes.values(), self._contact.reports_due_s())
+        expects_reports = self._contact.expects_reports()
+        found += problems.node_problems(state.fleet.nodes.values(), as_of_s, expects_reports=expects_reports)
         found += problems.deleted_node_problems(state.ledger.sandboxes_without_node())
         found += problems.pool_problems(pools)
         found += problems.waiting_problems(queues.waiting)

@@ -8,6 +8,7 @@ from sandberth.control.dashboard.pools import PoolRow
 from sandberth.control.nodes.conditions import problem_of
 from sandberth.core.placement.fleet import Node
 from sandberth.core.wording import counted
+from sandberth.kube.names import FreshReason
 
 _MAX_PER_REASON = 3  # So a common problem cannot hide a rare one.
 
@@ -16,11 +17,13 @@ def flag_problems(warnings: Iterable[str]) -> list[str]:
     return [f"Flags: {warning}" for warning in warnings]
 
 
-def node_problems(nodes: Iterable[Node], now_s: float) -> list[str]:
+def node_problems(nodes: Iterable[Node], now_s: float, *, expects_reports: bool) -> list[str]:
     by_reason: dict[str, list[str]] = defaultdict(list)
     for node in nodes:
         if problem := problem_of(node, now_s):
             by_reason[problem.reason].append(problem.sentence)
+    if not expects_reports:
+        by_reason.pop(FreshReason.STALE, None)
     return _first_of_each(by_reason, "node")
 
 
