@@ -107,7 +107,7 @@ def describe_shell_exit(content: bytes) -> str:
     except ExecError as error:
         return str(error)
     if exit_code == 0:
-        return "a process in the Sandbox has killed the helpers around it, or the connection to its node broke"
+        return "a process killed the helpers around it, or the connection to its node broke, as when a kubelet restarts"
     return f"the shell around it ended with exit code {exit_code}, perhaps because it was killed"
 
 
