@@ -26,10 +26,17 @@ def oversized_resources(fleet: Fleet, requirements: Requirements, parameters: Pa
     """Return what the suitable nodes have too little of, even when empty. It is nothing if one is large enough."""
     lacking = set()
     for node in _empty_nodes(fleet, requirements.constraints):
+        offered = node.facts.allocatable.extended
+        scarce = [name for name, amount in requirements.requests.extended if amount > offered.get(name, 0)]
+        if not all(offered.get(name) for name in scarce):
+            continue  # A node without GPUs suits no Sandbox that needs one, however little that requests.
         why = shortage(node, requirements, node.overcommit_percent(parameters.overcommit_percent))
-        if why is None or why not in SIZE_BY_REJECTION:  # Less memory would not help if it only lacks a GPU.
+        if scarce:
+            lacking.update(scarce)
+        elif why in SIZE_BY_REJECTION:
+            lacking.add(SIZE_BY_REJECTION[why])
+        else:
             return []
-        lacking.add(SIZE_BY_REJECTION[why])
     return sorted(lacking)
 
 
@@ -46,7 +53,8 @@ def _empty_nodes(fleet: Fleet, constraints: Constraints) -> list[Node]:
     for node in sorted(fleet.nodes.values(), key=_usable_memory_bytes, reverse=True):
         allocatable = node.facts.allocatable
         usable_cpu = allocatable.cpu_millicores - sum(each.requests.cpu_millicores for each in _system_pods(node))
-        node_type = (usable_cpu, node.settings.overcommit_percent, allocatable.ephemeral_storage_bytes)
+        devices = frozenset(allocatable.extended.items())
+        node_type = (usable_cpu, node.settings.overcommit_percent, allocatable.ephemeral_storage_bytes, devices)
         if node_type not in by_type and _suits(node, constraints):
             by_type[node_type] = node
     copies = [node.with_only(_system_pods(node)) for node in by_type.values()]

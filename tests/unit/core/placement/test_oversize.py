@@ -50,17 +50,26 @@ def test_full_node_is_still_large_enough():
     assert oversized_resources(fleet, NEEDS_LARGE, PARAMETERS) == []
 
 
-def test_system_pods_make_a_node_smaller_while_they_run():
+@pytest.mark.parametrize(
+    ("gpus", "gibibytes", "lacking"), [(2, 32, []), (3, 32, ["example.com/gpu"]), (1, 48, ["memory"])]
+)
+def test_sandbox_with_gpus_is_measured_against_the_nodes_that_have_some(gpus, gibibytes, lacking):
+    with_gpus = a_node("gpus", allocatable=replace(SMALL.allocatable, extended={"example.com/gpu": 2}))
+    requirements = some_requirements(requests=Requests(1, gibibytes * GIB, extended=(("example.com/gpu", gpus),)))
+
+    assert oversized_resources(a_fleet(SMALL, LARGE, with_gpus), requirements, PARAMETERS) == lacking
+
+
+@pytest.mark.parametrize(("namespace", "lacking"), [("kube-system", ["CPU"]), ("search-system", [])])
+def test_only_system_pods_make_a_node_smaller_while_they_run(namespace, lacking):
     fleet = a_fleet(LARGE)
     whole_node = some_requirements(4_000)
     assert oversized_resources(fleet, whole_node, PARAMETERS) == []
 
-    agent = PodAllocation(
-        "agent", None, "large", a_size(100, 0), Requests(100), starting=False, namespace="kube-system"
-    )
+    agent = PodAllocation("agent", None, "large", a_size(100, 0), Requests(100), starting=False, namespace=namespace)
     fleet.ledger.pod_observed(agent)
 
-    assert oversized_resources(fleet, whole_node, PARAMETERS) == ["CPU"]
+    assert oversized_resources(fleet, whole_node, PARAMETERS) == lacking
     assert oversized_resources(fleet, some_requirements(3_900), PARAMETERS) == []
 
 
