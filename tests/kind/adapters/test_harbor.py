@@ -162,8 +162,13 @@ def test_kill_for_memory_is_graded_only_at_a_limit_that_is_reserved_in_full(clus
     assert "its node ran out of memory" in output
 
 
-def test_trials_with_steps_finish_if_their_agents_hold_all_the_room(cluster, client, harbor):
-    cluster.kubectl("create", "quota", "one", "--hard=requests.cpu=410m", "--namespace", client.namespace)
+@pytest.mark.parametrize("has_limit_range", [False, True])
+def test_trials_with_steps_finish_if_their_agents_hold_all_the_room(cluster, client, harbor, has_limit_range):
+    quota = f"--hard=requests.cpu={'410m' if has_limit_range else '400m'}"
+    cluster.kubectl("create", "quota", "one", quota, "--namespace", client.namespace)
+    if has_limit_range:
+        file = framework_user.ROOT / "manifests/examples/teams/base/limitrange.yaml"
+        cluster.kubectl("apply", "--filename", str(file), "--namespace", client.namespace)
     files = {f"steps/{step}/instruction.md": "Go on." for step in ("one", "two")}
     files |= {f"steps/{step}/solution/solve.sh": SOLVE for step in ("one", "two")}
     toml = f'{SEPARATE}[[steps]]\nname = "one"\n[[steps]]\nname = "two"'

@@ -1,15 +1,19 @@
 """Tests that values from the user's machine reach the services, but neither a Sandbox nor its Pod."""
 
 import json
+import re
+from datetime import UTC, datetime
 from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
 
 from sandberth.client import Forbidden
+from sandberth.client.fields import idle_fields, sandbox_body
 from sandberth.frameworks.evaluations.compose import compose_plan
-from sandberth.frameworks.evaluations.plan import ConfigError
-from sandberth.frameworks.evaluations.private import Private
+from sandberth.frameworks.evaluations.plan import ConfigError, Image
+from sandberth.frameworks.evaluations.private import Private, hidden, revealed
+from sandberth.frameworks.evaluations.reserving import as_template
 from sandberth.frameworks.evaluations.starting import StartError
 from sandberth.frameworks.inspect_ai.framework import INSPECT
 from sandberth.kube.api.errors import ApiError
@@ -78,6 +82,36 @@ async def test_key_in_a_command_is_expanded_from_the_secret(tmp_path):
     db = cluster.created[0]["template"]["spec"]["containers"][1]
     assert db["args"] == ["serve", f"$({db['env'][0]['name']})"]
     assert (await secret_of(cluster))["stringData"] == {"0": f"--key={KEY}"}
+
+
+@pytest.mark.parametrize("may_create_secret", [True, False])
+@pytest.mark.parametrize("reserves_cpu", ["true", "false"])
+@pytest.mark.parametrize("others", [{}, {"db": {}}], ids=["alone", "template"])
+def test_program_gets_its_texts_as_written_in_every_form_of_sandbox(others, reserves_cpu, may_create_secret):
+    default = {"environment": {"KEY": "$KEY", "A": "$$(KEY) $$$$5"}, "command": ["$$(A) $$$$"]}
+    if others:
+        others = {"db": default | {"command": ["$KEY", *default["command"]]}}
+    services = {name: {"image": "a:1", **keys} for name, keys in {"default": default, **others}.items()}
+    values = {"KEY": Private(KEY), INSPECT.names.reserve_cpu: reserves_cpu}
+    plan = compose_plan(INSPECT, {"services": services}, values, {"a:1": Image("a:1", was_looked_up=True)})
+
+    fields, secret = hidden(plan.fields, "box") if may_create_secret else (revealed(plan.fields), {})
+
+    if plan.reserves_cpu:
+        fields = as_template(idle_fields(None, fields, keep=False), "default", "box")
+    spec = sandbox_body("default", "box", fields, now=datetime.now(UTC))["spec"]
+    container = spec["podTemplate"]["spec"]["containers"][-1] if "podTemplate" in spec else spec
+    env = {}
+    for each in container["env"]:
+        key = each.get("valueFrom", {}).get("secretKeyRef", {}).get("key")
+        env[each["name"]] = secret[key] if key else expanded(each["value"], env)
+    assert (env["KEY"], env["A"]) == (KEY, "$(KEY) $$5")
+    assert [expanded(word, env) for word in container["args"]] == [*([KEY] if others else []), "$(A) $$"]
+
+
+def expanded(text, env):
+    """Return what a kubelet makes of a text."""
+    return re.sub(r"\$\$|\$\((\w+)\)", lambda found: env.get(found[1], found[0]) if found[1] else "$", text)
 
 
 async def test_key_in_a_probe_is_rejected_without_being_shown(tmp_path):

@@ -43,11 +43,11 @@ def as_template(
     return cast("SandboxFields", others | {"template": {"spec": pod_spec}})
 
 
-def request_the_least(template: Mapping[str, Any]) -> None:
-    """Lower the requests of all containers to the least that the teams' LimitRange allows. Their limits stay."""
+def set_requests(template: Mapping[str, Any], requests: Mapping[str, str]) -> None:
+    """Give all containers these requests. Their limits stay."""
     spec = template["spec"]
     for container in (*spec.get("initContainers", ()), *spec["containers"]):
-        container["resources"]["requests"] |= {"cpu": "1m", "memory": "4Mi"}
+        container["resources"]["requests"] |= requests
 
 
 def requests_its_limit(fields: SandboxFields, resource: Literal["cpu", "memory"]) -> bool:
