@@ -34,6 +34,8 @@ async def loss_of(sandbox, service, **options):
         ("exit 0", "", ""),
         ("exit 100", "", "exit code 100"),
         ("/nonesuch", "", "its last words"),
+        ("ulimit -c 0; kill -SEGV $$", "", "exit code 139"),
+        ("exit 255", "", "exit code 255"),
         ("kill $$", "", ""),
         ("kill -9 $PPID", "", ""),
         ("exit 0", "on-failure:3", ""),

@@ -14,7 +14,8 @@ _RECORD = "/dev/shm/.sandberth-program"  # noqa: S108 - Every user may write the
 _RUN_AND_RECORD = f'echo $$ > {_RECORD}; "$@"; echo $$ $? > {_RECORD}'
 # The shell around the program can be killed with it, as by `pkill -f`.
 _PRINT_EXIT_CODE = f'read -r pid code < {_RECORD} || exit 0; [ -d "/proc/$pid" ] || code=${{code:-137}}; echo "$code"'
-_FIRST_SIGNAL_CODE = 129
+# The exit codes after HUP, INT, KILL and TERM. Other signals, such as SEGV, mean that the program has crashed.
+_CODES_OF_KILL = frozenset({129, 130, 137, 143})
 _SHOWN_CHARACTERS = 1000
 
 
@@ -39,7 +40,7 @@ async def ending_of_program(sandbox: AsyncSandbox, service: Service) -> str:
     if _docker_restarts(service, code):
         return f"{ending}, and `restart` cannot be honoured for it"
     # Under Docker the program is process 1, which an agent's `kill` does not end.
-    if code == 0 or code >= _FIRST_SIGNAL_CODE:
+    if code == 0 or code in _CODES_OF_KILL:
         return ""
     output = ""
     with suppress(SandberthError):
