@@ -104,12 +104,14 @@ def test_an_operator_without_rights_to_the_lease_never_becomes_ready_and_says_wh
     standby: OperatorProgram, objects: Objects
 ) -> None:
     standby.kill()
+    role = objects.get("Role", "sandberth-operator", names.NAMESPACE)
+    rules = [rule for rule in role["rules"] if rule["resources"] != ["leases"]]
+    objects.create(role | {"metadata": {"name": "no-lease", "namespace": names.NAMESPACE}, "rules": rules})
     objects.delete("RoleBinding", ACCOUNT, names.NAMESPACE)
+    objects.create(binding("Role", "no-lease"))
     standby.start()
 
     wait_for(lambda: not_ready(standby, 'cannot get resource "leases"'), 60, "not ready")
-
-    objects.create(binding("Role", "sandberth-operator"))
 
 
 def test_operator_that_loses_its_cluster_role_is_not_ready_and_says_why(

@@ -330,6 +330,7 @@ def test_kustomize_monitoring_component_adds_a_service_a_servicemonitor_alert_ru
         if item["kind"] in {"Service", "ServiceMonitor", "PrometheusRule"} or "dashboard" in item["metadata"]["name"]
     }
     assert set(ours) == {
+        ("Service", "sandberth-network-check"),
         ("Service", "sandberth-operator-metrics"),
         ("ServiceMonitor", "sandberth-operator"),
         ("PrometheusRule", "sandberth"),
