@@ -45,7 +45,7 @@ def test_open_dashboard_tells_of_an_outage_and_recovers_even_if_the_operator_res
         kubeconfig = cluster.directory / "operator.kubeconfig"
         services._spawn(cluster, services.OPERATOR, kubeconfig, former.arguments, former)
 
-        cause = re.compile("has not read the cluster yet, .* Cause: nodes cannot be read: .*connect")
+        cause = re.compile("has not read the cluster yet, .* Cause: nodes cannot be read: .*[Cc]onnect")
         expect(outage).to_have_text(cause, timeout=60_000)
         expect(page.locator("#link")).to_have_text("No data yet")
         expect(page.locator("main")).to_be_hidden()
