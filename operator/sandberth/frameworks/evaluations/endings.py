@@ -45,8 +45,9 @@ async def ending_of_program(sandbox: AsyncSandbox, service: Service) -> str:
     output = ""
     with suppress(SandberthError):
         output = (await sandbox.logs(container=service.container)).strip()[-_SHOWN_CHARACTERS:]
-    ending += ". It is not process 1 here, which an init system needs"
-    return f"{ending}. It printed: {output}" if output else ending
+    if output:
+        ending += f". It printed: {output}"
+    return f"{ending}. If it is an init system, the cause is that it is not process 1 here"
 
 
 async def ending_of_container(sandbox: AsyncSandbox, service: Service) -> str:
