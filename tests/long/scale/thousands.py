@@ -6,7 +6,7 @@ restarted when it exits. Pods do not run, so there are no commands. The check fa
 1. no create fails, although the client's connections are refused for two seconds during its burst,
 2. keep-alive costs at most 100 writes a second,
 3. all Sandboxes are still Running after an outage of the API server, and
-4. all are marked for deletion within two periods after the client is killed.
+4. all are marked for deletion within their period and 200 s more, after the client is killed.
 
 The cluster is removed at the end. Its logs are kept after a failure.
 """
@@ -35,7 +35,7 @@ MAX_WRITES_PER_SECOND = 100
 # The default period would make the check take over an hour. With this one, 3,000 Sandboxes cost more writes a second
 # than 20,000 do by default.
 KEEP_ALIVE_SECONDS = 200.0
-MAX_CLEANUP_PERIODS = 2
+MAX_CLEANUP_DELAY_SECONDS = 200.0  # This includes the two minutes for which a new leader deletes none.
 BURST_OUTAGE_SECONDS = 2.0
 WRITES_PER_RENEWAL = 2  # The client patches the spec, and the operator then writes the status.
 MEASURED_INTERVALS = 2
@@ -162,7 +162,7 @@ async def run_check(
             print_footprints("in the steady state")
             await check.check_outage(outage_seconds)
             print_footprints("after the outage")
-            await check.check_cleanup(MAX_CLEANUP_PERIODS * keep_alive_seconds)
+            await check.check_cleanup(keep_alive_seconds + MAX_CLEANUP_DELAY_SECONDS)
     finally:
         operator.end()
         if client.process is not None:
