@@ -3,7 +3,9 @@
 import asyncio
 import os
 import re
+import signal
 import socket
+from pathlib import Path
 
 import pytest
 
@@ -74,3 +76,45 @@ async def test_cancelled_batch_sends_none_of_its_queued_creates(monkeypatch):
     assert now() - cancelled_at < 10
     assert plane.requests["create"] == sent
     assert not plane.sandboxes
+
+
+class SlowToAnswer(VirtualPlane):
+    """Stores a Sandbox before it responds, so that a create which is cancelled meanwhile leaves one."""
+
+    async def post(self, *arguments):
+        created = await super().post(*arguments)
+        await asyncio.sleep(0.05)
+        return created
+
+
+@pytest.fixture
+def handlers_of_the_manual():
+    """Install the signal handlers that the manual advises, in a program that has started as a background job."""
+    manual = (Path(__file__).parents[3] / "docs/reference/python.md").read_text()
+    advice = "\n".join(re.findall(r"^    (signal\.signal\(.*)", manual, re.MULTILINE))
+    interrupt_handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    termination_handler = signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    exec(advice, {"signal": signal})
+    yield
+    signal.signal(signal.SIGINT, interrupt_handler)
+    signal.signal(signal.SIGTERM, termination_handler)
+
+
+@pytest.mark.usefixtures("handlers_of_the_manual")
+def test_sigterm_during_a_burst_leaves_no_sandbox_with_the_advice_of_the_manual(monkeypatch):
+    planes = []
+
+    async def job(_sandbox, item):
+        if item == 0:
+            signal.raise_signal(signal.SIGTERM)
+        await asyncio.sleep(5)
+
+    async def program():
+        planes.append(SlowToAnswer(monkeypatch, seconds=0))
+        async with planes[0].client() as client:
+            await client.map(job, range(100), "i", limit=100)
+
+    with pytest.raises(KeyboardInterrupt):
+        asyncio.run(program())
+
+    assert not planes[0].sandboxes
