@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from sandberth.control.settings import Settings
-from sandberth.kube import names
+from sandberth.kube import names, networkprobe
 from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.podbuilding.networkcheck import NetworkCheck
 from sandberth.kube.resources.network import NamespaceFacts, build_policy, decode_policy
@@ -79,6 +79,7 @@ async def test_only_a_closed_pod_gets_the_check_and_it_keeps_its_size():
         opened, closed = (cluster.api.objects[pod_path("team", name)] for name in ("open", "closed"))
         assert "initContainers" not in opened["spec"]
         assert [each["image"] for each in closed["spec"]["initContainers"]] == [CHECK.image]
+        assert networkprobe.__file__ in closed["spec"]["initContainers"][0]["command"]
         assert len({(pod.requests.size, pod.images) for pod in cluster.api.pods.values()}) == 1
 
 
