@@ -160,8 +160,6 @@ def _recent_changes(cluster, log):
         pool = cluster.leader.state.stores.pools.get(uid)
         max_pods = _regular_creates(cluster, log, pool, QUIET_SECONDS)
         max_writes = MAX_WRITES_PER_POD_CHANGE * pod_changes  # A status may follow the Pods of a pool that goes on.
-        if pool is not None and reasons[uid] == "QuotaExceeded":
-            max_writes += backoffs  # It records the name of each rejected Pod.
         if reasons[uid] == "NoEligibleNode" and "QuotaExceeded" in reasons.values():
             max_writes += 2 * backoffs  # Each try at a quota reserves room for a moment, which its message may show.
         if max(counts["create"], counts["delete"]) > max_pods or counts["status"] > max_writes:

@@ -53,7 +53,11 @@ async def write_status(
         observed_generation=generation,
         conditions=(condition,),
     ).to_api()
-    if new == old.to_api():
+    stored = old.to_api()
+    if notes.backoff.rejections:
+        # Each create that a full quota rejects uses up a slot. No Pod has that name, so it alone is not worth a write.
+        stored |= {"lastSlot": new["lastSlot"]}
+    if new == stored:
         return None
     delay_seconds = notes.status_written_s + WRITE_INTERVAL_SECONDS - state.now_s()
     if delay_seconds > 0:

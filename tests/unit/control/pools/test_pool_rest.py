@@ -143,3 +143,21 @@ async def test_pool_goes_on_after_an_unexpected_exception_in_one_of_its_creates(
     await harness.reconcile_pool(1)
 
     assert len(harness.state.warm.pods) == 3
+
+
+@in_virtual_time
+async def test_pool_that_retries_at_a_full_quota_writes_no_status():
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.api.quotas["team"] = 1
+        cluster.add_pool("team", a_spec("100m"), ready=3)
+        await asyncio.sleep(60)
+        written = []
+        cluster.api.watchers.append(lambda path, *_: written.append(path))
+
+        await asyncio.sleep(300)
+        assert not [path for path in written if "/sandboxpools/" in path]
+
+        cluster.api.quotas["team"] = 3
+        await assert_comes_to_rest(cluster)
+        assert cluster.api.pod_count("team") == 3
