@@ -36,6 +36,7 @@ _CLUSTER_OPTIONS = ("--context", "--kubeconfig", "--cluster", "--server", "-s", 
 _PATHS = {  # Maps each kind to its API path and plural name.
     names.SANDBOX_KIND: (f"apis/{names.API_VERSION}", names.SANDBOXES),
     names.NODECAPACITY_KIND: (f"apis/{names.API_VERSION}", names.NODECAPACITIES),
+    names.SANDBOXPOOL_KIND: (f"apis/{names.API_VERSION}", names.SANDBOXPOOLS),
     "Pod": ("api/v1", "pods"),
     "Node": ("api/v1", "nodes"),
     "Event": ("api/v1", "events"),

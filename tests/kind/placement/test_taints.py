@@ -30,7 +30,7 @@ def test_run_open_pool_and_inspect_use_a_tainted_node(cluster, namespace, client
     options = ["--kubeconfig", cluster.kind.kubeconfig, "-n", namespace, "--cpu=100m", "--memory=64Mi"]
     options += ["--node-selector", label, "--toleration", f"{TAINT}:NoSchedule", "--ephemeral-storage=100Mi"]
     for words in (["what-if", *options], ["run", *options, "--keep", "--entrypoint=true", IMAGE]):
-        subprocess.run([sys.executable, "-m", "sandberth", *words], check=True, timeout=120)
+        subprocess.run([sys.executable, "-m", "sandberth", *words], stderr=subprocess.STDOUT, check=True, timeout=120)
 
     (user.folder / "empty.py").write_text(TASK)
     values = {"NODE_SELECTOR": label, "TOLERATIONS": TAINT, "EPHEMERAL_STORAGE": "100Mi"}

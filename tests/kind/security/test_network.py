@@ -282,7 +282,7 @@ def test_sandberth_doctor_detects_whether_network_isolation_works(cluster, names
 def test_closed_sandbox_fails_before_its_program_runs_if_the_plugin_ignores_policies(cluster, client, reserved_node):
     if is_official(cluster.kind.status()["image"]):
         pytest.skip("this rule does not bypass kindnet")
-    bypass = ("FORWARD", "--wait", "--table=mangle", "--jump=ACCEPT")
+    bypass = ("FORWARD", "--table", "mangle", "--jump", "ACCEPT", "--wait")
     fields = SERVING | on(reserved_node) | {"tolerations": [{"operator": "Exists"}]}
 
     cluster.on_node(reserved_node, "iptables", "--insert", *bypass)
