@@ -5,6 +5,7 @@ import pytest
 from sandberth.kube import names
 from tests.kind.driver import ClusterDriver, Object, a_sandbox
 from tests.kind.installation import FlagsMap
+from tests.kind.resources import wait_until_quiet
 
 pytestmark = pytest.mark.alone
 
@@ -17,6 +18,7 @@ def placement_of(cluster: ClusterDriver, name: str, namespace: str) -> Object:
 
 
 def test_changed_flags_apply_to_the_next_placement(cluster: ClusterDriver, namespace: str, flags: FlagsMap) -> None:
+    wait_until_quiet(cluster, namespace)  # An earlier test's Pod may still fill one of the two workers.
     flags.set(
         {
             "sandbox-placement-optimistic-resource-accounting": "true",
