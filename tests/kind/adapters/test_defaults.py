@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(300)
 EVALUATE = """
 from inspect_ai import eval
 from scripted import shell_model
-eval("example/task.py", sandbox="sandberth", model=shell_model("wc -l < notes.txt"))
+eval("example/task.py", sandbox="sandberth", model=shell_model("wc -l < notes.txt"), log_format="json")
 """
 
 

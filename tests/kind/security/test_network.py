@@ -278,18 +278,19 @@ def test_sandberth_doctor_detects_whether_network_isolation_works(cluster, names
     assert all("reached an open one and was reached" in message for _, message in opened[:2])
 
 
+@pytest.mark.alone
 @pytest.mark.timeout(240)
-def test_closed_sandbox_fails_before_its_program_runs_if_the_plugin_ignores_policies(cluster, client, reserved_node):
+def test_closed_sandbox_fails_before_its_program_runs_if_the_plugin_ignores_policies(cluster, client):
     if is_official(cluster.kind.status()["image"]):
         pytest.skip("this rule does not bypass kindnet")
     bypass = ("FORWARD", "--table", "mangle", "--jump", "ACCEPT", "--wait")
-    fields = SERVING | on(reserved_node) | {"tolerations": [{"operator": "Exists"}]}
 
-    cluster.on_node(reserved_node, "iptables", "--insert", *bypass)
-    try:
-        closed = client.create(network="Isolated", **fields).wait("finished", timeout=150)
-    finally:
-        cluster.on_node(reserved_node, "iptables", "--delete", *bypass)
+    with ExitStack() as rules:
+        # The operator's node would enforce the Sandbox's policy too.
+        for node in (cluster.control_plane, *cluster.workers):
+            cluster.on_node(node, "iptables", "--insert", *bypass)
+            rules.callback(cluster.on_node, node, "iptables", "--delete", *bypass)
+        closed = client.create(network="Isolated", **SERVING).wait("finished", timeout=150)
 
     assert (closed.phase, closed.status.started_at) == ("Failed", None)
     message = closed.status.condition("Finished").message
