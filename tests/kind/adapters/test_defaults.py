@@ -25,7 +25,7 @@ eval("example/task.py", sandbox="sandberth", model=shell_model("wc -l < notes.tx
 
 
 def test_plain_task_of_harbor_gets_its_reward(harbor):
-    harbor.write_task("plain", check=f"{CHECK} && busybox dmesg | grep -q gVisor" if UNDER_GVISOR else CHECK)
+    harbor.write_task("plain", check=f"{CHECK} && grep -q gvisor /proc/version" if UNDER_GVISOR else CHECK)
 
     output = harbor.run("--cpus=auto", "--memory=auto")
 
