@@ -44,6 +44,12 @@ def is_quota_error(message: str) -> bool:
     return "exceeded quota" in message
 
 
+def without_pod_name(message: str) -> str:
+    """Return a quota's rejection without its start, which names the Pod. Return any other message unchanged."""
+    _, exceeded_quota, details = message.partition("exceeded quota")
+    return exceeded_quota + details or message
+
+
 def is_already_exceeded(message: str) -> bool:
     """Return whether a quota error shows more usage than the quota allows, as after the quota was lowered."""
     _, free = _parse(message)
