@@ -46,8 +46,9 @@ def is_quota_error(message: str) -> bool:
 
 def without_pod_name(message: str) -> str:
     """Return a quota's rejection without its start, which names the Pod. Return any other message unchanged."""
-    _, exceeded_quota, details = message.partition("exceeded quota")
-    return exceeded_quota + details or message
+    if not is_quota_error(message):
+        return message
+    return message[message.index("exceeded quota") :]
 
 
 def is_already_exceeded(message: str) -> bool:
