@@ -55,9 +55,9 @@ bench-backlog: programs ## thousands of Sandboxes wait: how soon freed capacity 
 bench-steady: programs ## what a full cluster costs its control plane, at rest and in steady operation, against plain Pods (10 minutes; OPTIONS=--help)
 	$(BIN)/python -m tests.long.bench.steady $(OPTIONS)
 
-bench-gate: programs ## check for performance regressions relative to plain Pods (2 minutes)
+bench-gate: programs ## check for performance regressions relative to plain Pods (4 minutes)
 	$(BIN)/sandberth bench --bed gate --bed-nodes 100 --compare sandbox,pod --count 300 --cpu 1 --memory 1Gi --burst \
-		--repeat 5 --output-dir build/gate
+		--repeat 10 --output-dir build/gate
 	$(BIN)/python -m tests.long.bench.gate build/gate/bench.json
 
 scale: programs ## 10,000 Sandboxes on 1,000 simulated nodes: memory, a restart, a storm of reports (OPTIONS=--help)

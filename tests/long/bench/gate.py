@@ -7,12 +7,13 @@ tight.
 
 import json
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from statistics import fmean
 from typing import Any
 
-Medians = Mapping[str, Any]
+Figures = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,11 +32,14 @@ class Verdict:
         return f"{'ok  ' if self.holds else 'FAIL'}  {self.name}: {self.figure:.2f} (must be {sign} {self.limit:.2f})"
 
 
-def verdicts(runs: Medians) -> tuple[Verdict, ...]:
-    """Return each measured value with its limit, from the median results for Sandboxes and for plain Pods."""
-    ours = runs["sandbox"]
-    pods = runs["pod"]
-    pod_ms = _cpu_ms(pods, "kube-apiserver", "until_ran")
+def verdicts(results: Figures) -> tuple[Verdict, ...]:
+    """Return each measured value with its limit, from the content of a bench.json."""
+    ours = results["medians"]["runs"]["sandbox"]
+    pods = results["medians"]["runs"]["pod"]
+    runs = results["runs"]
+    pod_ms = _mean_cpu_ms(runs, "pod", "kube-apiserver", "until_ran")
+    api_server_ms = _mean_cpu_ms(runs, "sandbox", "kube-apiserver", "until_ran")
+    operator_ms = _mean_cpu_ms(runs, "sandbox", "operator", "whole_life")
     patches = ours["requests"]["until_ran"]["by"]["PUT sandboxes/status"]
     early, life = (ours["requests"][span]["by"] for span in ("until_ran", "whole_life"))
     extra = sum(early.get(f"{verb} {what}", 0) for verb in ("GET", "PATCH") for what in ("pods", "sandboxes"))
@@ -50,23 +54,22 @@ def verdicts(runs: Medians) -> tuple[Verdict, ...]:
         Verdict("deletes of its Pod", life["DELETE pods"], 3.05),
         Verdict("reads of its Pod", life.get("GET pods", 0), 1.05),
         Verdict("reconciles", ours["processes"]["operator"]["reconciles"], 5),
-        Verdict("CPU of the API server, to that of a Pod", _cpu_ms(ours, "kube-apiserver", "until_ran") / pod_ms, 2.5),
-        Verdict(
-            "CPU of the operator over a whole life, to that", _cpu_ms(ours, "operator", "whole_life") / pod_ms, 1.1
-        ),
+        Verdict("CPU of the API server, to that of a Pod", api_server_ms / pod_ms, 2.5),
+        Verdict("CPU of the operator over a whole life, to that", operator_ms / pod_ms, 1.1),
         Verdict(
             "placed a second, to Pods bound", ours["rates"]["placed"] / pods["rates"]["placed"], 0.4, at_least=True
         ),
     )
 
 
-def _cpu_ms(run: Medians, process: str, period: str) -> float:
-    return float(run["processes"][process][f"cpu_ms_{period}"])
+def _mean_cpu_ms(runs: Sequence[Figures], target: str, process: str, period: str) -> float:
+    """A shared host's speed can halve between bursts. Two medians may then come from a slow and a fast one."""
+    return fmean(run["processes"][process][f"cpu_ms_{period}"] for run in runs if run["target"] == target)
 
 
 def main() -> None:
     """Print the results for a bench.json, and exit with 1 if a limit is exceeded."""
-    found = verdicts(json.loads(Path(sys.argv[1]).read_text())["medians"]["runs"])
+    found = verdicts(json.loads(Path(sys.argv[1]).read_text()))
     print(*found, sep="\n")
     sys.exit(0 if all(each.holds for each in found) else 1)
 

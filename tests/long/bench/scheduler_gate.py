@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 
-from tests.long.bench.gate import Medians, Verdict
+from tests.long.bench.gate import Figures, Verdict
 
 MAX_CV_RATIO = 0.25  # Runs give 0.09 to 0.13. Counting a Pod both by its size and by its usage gives 0.5.
 MIN_SPEED_RATIO = 0.65  # Runs give 0.77 to 0.96, so this catches only a loss of about a third.
 
 
-def verdicts(runs: Sequence[Medians]) -> tuple[Verdict, ...]:
+def verdicts(runs: Sequence[Figures]) -> tuple[Verdict, ...]:
     """Return the median ratio of the pairs for each goal. The two runs of a pair follow each other."""
 
     def ratio(kind: str, group: str, figure: str) -> float:
