@@ -54,7 +54,7 @@ def verdicts(results: Figures) -> tuple[Verdict, ...]:
         Verdict("deletes of its Pod", life["DELETE pods"], 3.05),
         Verdict("reads of its Pod", life.get("GET pods", 0), 1.05),
         Verdict("reconciles", ours["processes"]["operator"]["reconciles"], 5),
-        Verdict("CPU of the API server, to that of a Pod", api_server_ms / pod_ms, 2.5),
+        Verdict("CPU of the API server, to that of a Pod", api_server_ms / pod_ms, 2.3),
         Verdict("CPU of the operator over a whole life, to that", operator_ms / pod_ms, 1.1),
         Verdict(
             "placed a second, to Pods bound", ours["rates"]["placed"] / pods["rates"]["placed"], 0.4, at_least=True
