@@ -30,6 +30,7 @@ from sandberth.kube import names
 from tests.kind.driver import IMAGE, SLEEPING, WAIT_FOR_LOG, ClusterDriver
 from tests.kind.programs import processes
 from tests.kind.resources import a_container
+from tests.long.gvisor.node import UNDER_GVISOR
 
 EXAMPLES = Path(__file__).parents[3] / "docs/examples/python"
 
@@ -131,16 +132,19 @@ def test_client_can_alternate_between_writing_stdin_and_reading_output_of_a_shel
         assert shell.wait() == 9
 
 
-def test_threads_can_run_commands_concurrently_through_one_client(sandbox: Sandbox) -> None:
+def test_threads_can_run_commands_concurrently_through_one_client(client: Client) -> None:
+    # Under gVisor, eight commands cost up to two seconds of CPU time, which take most of a minute with 50m.
+    cpu = "250m" if UNDER_GVISOR else "50m"
     answers: list[str] = []
-    threads = [
-        threading.Thread(target=lambda n=n: answers.append(sandbox.exec(["echo", str(n)]).stdout)) for n in range(8)
-    ]
+    with client.sandbox(image=IMAGE, command=SLEEPING, cpu=cpu, memory="64Mi") as sandbox:
+        threads = [
+            threading.Thread(target=lambda n=n: answers.append(sandbox.exec(["echo", str(n)]).stdout)) for n in range(8)
+        ]
 
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(60)
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join(60)
 
     assert sorted(answers) == [f"{n}\n" for n in range(8)]
 
