@@ -123,10 +123,18 @@ async def test_key_in_a_probe_is_rejected_without_being_shown(tmp_path):
     assert "made-up" not in str(raised.value)
 
 
-async def test_user_who_may_not_create_secrets_reveals_a_key_only_by_accepting_that(tmp_path):
+@pytest.mark.parametrize(
+    ("refusal", "advice"),
+    [
+        ("no", r"secrets\.yaml"),
+        ("exceeded quota: q, requested: secrets=1, used: secrets=2, limited: secrets=2", "Ask for a quota"),
+    ],
+    ids=["no Role", "full quota"],
+)
+async def test_user_who_may_not_create_secrets_reveals_a_key_only_by_accepting_that(tmp_path, refusal, advice):
     cluster = Cluster()
-    cluster.api.send.side_effect = Forbidden(ApiError(403, "Forbidden", "no"), "create", "secrets", "default")
-    with pytest.raises(StartError, match=r"secrets\.yaml.*ACCEPT_DIFFERENCES"):
+    cluster.api.send.side_effect = Forbidden(ApiError(403, "Forbidden", refusal), "create", "secrets", "default")
+    with pytest.raises(StartError, match=f"{advice}.*ACCEPT_DIFFERENCES"):
         await start(cluster, tmp_path, default={"environment": ["KEY"]})
     assert "made-up" not in json.dumps(cluster.created)
 
