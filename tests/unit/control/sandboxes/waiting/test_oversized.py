@@ -2,7 +2,10 @@
 
 import asyncio
 
+import pytest
+
 from sandberth.control.scheduling.explanation import EXCEEDS_ALL_NODES
+from sandberth.kube.api.paths import pod_path
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
@@ -49,3 +52,23 @@ async def test_remark_follows_a_large_node_even_behind_an_equal_sandbox():
         cluster.delete("team", BOXES[0])
         cluster.remove_node("large")
         assert await messages_after_a_renewal(cluster, BOXES[-1:]) == [before]
+
+
+@pytest.mark.parametrize(("kind", "is_too_large"), [("DaemonSet", True), ("Node", True), ("ReplicaSet", False)])
+@in_virtual_time
+async def test_remark_counts_a_pod_of_any_namespace_only_if_it_never_leaves_its_node(kind, is_too_large):
+    owner = {"kind": kind, "name": "agent", "uid": "agent", "controller": True}
+    metadata = {"name": "agent", "namespace": "monitoring", "ownerReferences": [owner]}
+    spec = {"nodeName": "a", "containers": [{"name": "main", "resources": {"requests": {"memory": "200Mi"}}}]}
+    agent = {"metadata": metadata, "spec": spec, "status": {"phase": "Running"}}
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a", memory="16Gi")
+        cluster.api.store(pod_path("monitoring", "agent"), agent)
+        await asyncio.sleep(1)
+
+        cluster.submit("team", "box", a_spec(memory="16Gi"))
+        await asyncio.sleep(1)
+
+        message = cluster.message_of("team", "box")
+        assert "1 InsufficientMemory" in message
+        assert (EXCEEDS_ALL_NODES in message) == is_too_large
