@@ -23,7 +23,10 @@ def is_temporary(error: Exception) -> bool:
 
 
 class LateDeletes:
-    """Deletes Sandboxes in the background, until the client closes or the default period of keep-alive has passed."""
+    """Deletes Sandboxes in the background, until the client closes or the default period of keep-alive has passed.
+
+    The block of such a Sandbox has ended, so it no longer counts towards the `limit` of `map`.
+    """
 
     def __init__(self, requests: SandboxApi, tasks: Tasks, namespace: str) -> None:
         self._requests = requests

@@ -80,7 +80,10 @@ def encode_nodes(node_names: list[str]) -> bytes:
 
 
 def encode_no_node(reasons: Mapping[str, str]) -> bytes:
-    """Return a response to `filter` that rejects all nodes. As they are unresolvable, no Pod is preempted on them."""
+    """Return a response to `filter` that rejects all nodes. As they are unresolvable, no Pod is preempted on them.
+
+    kube-scheduler may still preempt on a node that it did not pass on, because that one is full by requests.
+    """
     return msgspec.json.encode({"NodeNames": [], "FailedAndUnresolvableNodes": reasons})
 
 

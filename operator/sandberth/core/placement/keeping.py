@@ -14,6 +14,9 @@ Warm Pods are deleted when a Sandbox needs their room, so the rules count that r
 If nothing ends on a kept node, its room would be wasted. So after a timeout the node is released, and is not kept
 again for the same Sandbox until something ends there. Each release doubles the timeout, so that it eventually
 exceeds the lifetime of even long-running Sandboxes.
+
+Keeping a node has a price. A small Sandbox that fits beside the kept room can start 5 s late, and room that a changed
+flag adds on other nodes can take 15 s to fill.
 """
 
 from collections.abc import Container, Iterable, Sequence

@@ -2,6 +2,8 @@
 
 Nothing bounds their effect: if all nodes but one are a last resort, that one takes a whole burst. So only what was
 measured or declared belongs here, and anything that may well be wrong goes into `guesses.py`.
+
+With accounting off, neither full memory nor busy CPU makes a node a last resort.
 """
 
 from collections.abc import Callable

@@ -2,6 +2,8 @@
 
 With a total of 10Gi and two Sandboxes of 3Gi, the background is 4Gi. When one of them ends, the forecast can drop its
 3Gi without waiting for the next report.
+
+A total can show a new plain Pod before its own sample does. That Pod then counts twice until the next report.
 """
 
 from collections.abc import Mapping

@@ -83,7 +83,10 @@ def _calls_filter(deployment: Object, installation: Installation) -> bool:
 
 
 def _has_our_filter(configuration: str) -> bool:
-    """Look only at Sandberth's own entry, because a user may have added another extender, such as one for GPUs."""
+    """Look only at Sandberth's own entry, because a user may have added another extender, such as one for GPUs.
+
+    The entry is recognised by the default port, so an extender on another port gets a false warning.
+    """
     try:
         extenders = yaml.safe_load(configuration)["extenders"]
         urls = [urlsplit(each["urlPrefix"]) for each in extenders if each.get("filterVerb")]

@@ -21,6 +21,9 @@ Before write 1, a new leader knows of no claim and decides anew. Afterwards the 
 
 A withdrawn attempt is followed by another, even with `recovery: Never`. A claim that 0.8.0 or earlier has stored says
 Ready after write 1, so somebody may have used that Pod. If it is orphaned or gone, it therefore counts as lost.
+
+Before Kubernetes 1.34, the garbage collector can delete a Pod that is handed over just as its pool is deleted
+(kubernetes/kubernetes#132632). That Pod is lost too.
 """
 
 from dataclasses import dataclass

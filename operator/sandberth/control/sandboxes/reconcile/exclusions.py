@@ -52,6 +52,8 @@ class ExcludedNodes:
 
     The latter are "unbindable", and are tried in rounds. Each stays excluded until no other node is left. That ends the
     round, and after a pause the next one may use them all again.
+
+    This is kept only in memory, so a new leader counts the failed starts from the beginning.
     """
 
     last_message: str = ""

@@ -32,6 +32,9 @@ within the "limit" of 100 retries a second.
 
 A retry begins when the Sandbox is put into the work queue. It ends with `remove_placed` if the Sandbox got a node, and
 with `add` if it did not.
+
+With thousands of combinations of group and namespace, even an offer takes a few tenths of a second. When hundreds of
+nodes gain room at once, each start costs up to three times the usual CPU.
 """
 
 import asyncio
