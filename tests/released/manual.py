@@ -5,7 +5,7 @@ import re
 # The manual offers these kinds as a whole, such as every option and every field. Of the others, the product has more
 # than it shows: attributes of the client's classes, labels and annotations, and the variables that it reads.
 PARTLY_SHOWN = ("python ", "name ", "environment ")
-PAGES_FOR_MAINTAINERS = {"architecture.md", "design.md", "testing.md"}
+PAGES_FOR_MAINTAINERS = {"architecture.md", "testing.md"}
 CODE = re.compile(r"^```.*?^```|`[^`\n]+`|^    [^\n]+", re.MULTILINE | re.DOTALL)
 # The manual shows these without spelling them: a `with` block or a loop, and the annotations that guard new fields.
 IMPLIED = re.compile(r"\.__\w+__$|/requires-[\w-]+-field$")
