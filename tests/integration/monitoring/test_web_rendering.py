@@ -326,6 +326,25 @@ def test_dashboard_distinguishes_a_connection_outage_from_an_operator_restart(
         expect(visitor.page.locator("#notice")).to_contain_text("and has restarted.")
 
 
+def test_dashboard_tells_of_a_recent_outage_and_of_the_creates_that_its_figures_include(browser, server):
+    moment = a_snapshot(a_row("node-1", creating=7))
+    times = {"beganAt": "2026-11-30T12:00:00+00:00", "endedAt": "2026-11-30T12:00:45+00:00"}
+    server.show(moment | {"recentOutage": times})
+
+    with visit(browser, server.url, timezone_id="UTC") as visitor:
+        notice = visitor.page.locator("#recent-outage")
+        expect(notice).to_contain_text("could not reach the API server from 12:00:00 to 12:00:45.")
+        visitor.shows_figure("limit", "20 % of 256, includes 4 being created")
+        visitor.shows_figure("creating", "CPU held and memory reserved include 7 Pods being created")
+        visitor.screenshot("recent-outage")
+
+        server.show(a_snapshot(a_row("node-1", in_progress=0)))
+
+        expect(notice).to_be_hidden()
+        visitor.shows_figure("limit", "19 % of 256")
+        visitor.shows_figure("creating", "")
+
+
 def test_dashboard_of_a_standby_replica_names_the_leader(browser: Browser, server: SnapshotServer) -> None:
     moment = a_snapshot(a_row("node-1"))
     moment["process"] |= {"role": "standby", "leader": "sandberth-operator-b_1"}

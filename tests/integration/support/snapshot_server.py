@@ -30,6 +30,7 @@ def a_row(name: str, **fields: Any) -> list[Any]:
         "memory_used": 32 * 2**30,
         "sandboxes": 26,
         "starting": 1,
+        "creating": 0,
         "zombies": 0,
         "report_age_seconds": 2,
         "fresh": "Reported",

@@ -28,6 +28,7 @@ function nice(x) { const e = 10 ** Math.floor(Math.log10(x)); return [1, 2, 2.5,
 // --- nodes ---
 let nodes = [], limit = PAGE;
 const rows = new Map();
+const sumOfNodes = field => nodes.reduce((sum, n) => sum + n[field], 0);
 function read(table) {
   return table.rows.map(values => {
     const n = Object.fromEntries(table.fields.map((field, i) => [field, values[i]]));
@@ -133,9 +134,9 @@ function drawPools() {
   const pools = [...allPools].sort((a, b) => b.hasProblem - a.hasProblem).slice(0, poolLimit);
   $("more-pools").hidden = pools.length === allPools.length;
   put($("more-pools"), `Show all ${whole.format(allPools.length)} pools`);
-  const body = $("pool-rows"), total = field => nodes.reduce((sum, n) => sum + n[field], 0);
+  const body = $("pool-rows");
   $("pools").hidden = !pools.length;
-  put($("warm"), `${plural(total("warm"), "warm Pod")} with ${cores(total("warm_cpu"))} CPU`);
+  put($("warm"), `${plural(sumOfNodes("warm"), "warm Pod")} with ${cores(sumOfNodes("warm_cpu"))} CPU`);
   while (body.rows.length > pools.length) body.deleteRow(-1);
   pools.forEach((p, i) => {
     const tr = body.rows[i] || body.insertRow();
@@ -222,7 +223,7 @@ function figure(id, number, small) { const e = $(id), text = number + small; if 
 function drawPodFigures(pods) {
   for (const e of document.querySelectorAll("[data-scoring]")) put(e.lastChild, e.dataset.scoring);
   for (const n of nodes) n.pods = pods.byNode[n.name];
-  put($("sandboxes"), whole.format(nodes.reduce((sum, n) => sum + n.pods, 0))); put($("starting"), `${whole.format(pods.inProgress)} being bound`);
+  put($("sandboxes"), whole.format(sumOfNodes("pods"))); put($("starting"), `${whole.format(pods.inProgress)} being bound`);
   put($("waiting"), whole.format(latest[0]?.number ?? 0)); put($("waiting-note"), "since this process started");
 }
 function countsText(counts) {
@@ -258,6 +259,18 @@ function outageText({cause, ageSeconds}) {
   if (ageSeconds === null) return `${program()} has not read the cluster yet, so nothing is known. Cause: ${cause}`;
   return `${program()} cannot reach the API server, so the data below is ${duration(ageSeconds)} old. Cause: ${cause}`;
 }
+function recentOutageText({beganAt, endedAt}) {
+  const end = clock(new Date(endedAt)), period = beganAt ? `from ${clock(new Date(beganAt))} to ${end}` : `until ${end}`;
+  return `${program()} could not reach the API server ${period}. Nodes and their reports may need a minute to catch up.`;
+}
+function drawHeld() {
+  const held = sumOfNodes("held"), all = sumOfNodes("limit"), inProgress = sumOfNodes("in_progress"), creating = sumOfNodes("creating");
+  put($("held"), totalCores(held));
+  const details = all ? [`${percent(held / all)} of ${totalCores(all)}`] : [];
+  if (inProgress) details.push(`includes ${totalCores(inProgress)} being ${verb()}`);
+  put($("limit"), details.join(", "));
+  put($("creating"), creating ? `CPU held and memory reserved include ${plural(creating, "Pod")} being ${verb()}` : "");
+}
 function drawProcess({role, leader, version, upSeconds}) {
   $("role").hidden = false; $("role").dataset.tone = scoring || role === "leading" ? "good" : "warn";
   put($("role"), scoring ? "Scores for kube-scheduler" : role === "leading" ? "Leader" : role === "starting" ? "Starting" : `Standby; leader: ${leader || "none"}`);
@@ -272,6 +285,7 @@ function draw(s) {
   $("main").hidden = !hasData; $("accounting").hidden = !hasData;
   $("main").classList.toggle("away", s.outage !== null);
   $("outage").hidden = !s.outage; put($("outage"), s.outage ? outageText(s.outage) : "");
+  $("recent-outage").hidden = !s.recentOutage; put($("recent-outage"), s.recentOutage ? recentOutageText(s.recentOutage) : "");
   if (!s.outage) link("good", "Live"); else link("bad", hasData ? "No API server" : "No data yet");
   document.title = s.outage ? "Sandberth (away)" : "Sandberth";
   if (hasData) drawCluster(s);
@@ -285,8 +299,7 @@ function drawCluster(s) {
   drawProblems(s.problems);
   figure("reports", whole.format(t.nodes - s.stale.count), ` of ${whole.format(t.nodes)}`);
   put($("stale"), staleText(s.stale));
-  const held = nodes.reduce((m, n) => m + n.held, 0), all = nodes.reduce((m, n) => m + n.limit, 0);
-  put($("held"), totalCores(held)); put($("limit"), all ? `${percent(held / all)} of ${totalCores(all)}` : "");
+  drawHeld();
   put($("cv"), s.spread.cv === null ? "–" : s.spread.cv.toFixed(3)); put($("peak"), s.spread.maxOverMean === null ? "no open node is in use" : `fullest: ${s.spread.maxOverMean.toFixed(2)} × mean`);
   put($("accounting"), `${s.view} mode`);
   $("unaccounted").hidden = s.view !== "metrics";
@@ -315,6 +328,7 @@ function lost() {
   if (life && !awaySince) {
     awaySince = new Date(); $("main").classList.add("away"); document.title = "Sandberth (away)"; noticeEnds = 0;
     $("outage").hidden = true;  // Its age would stand still.
+    $("recent-outage").hidden = true;
     notice("bad", `${program()} has not responded since ${clock(awaySince)}.${$("main").hidden ? "" : " Its last data is shown below."}`);
   }
   if (!life) notice("bad", "The operator does not answer, or sixteen dashboards are already open.");

@@ -17,6 +17,7 @@ from sandberth.control.dashboard.pagedata import (
     Readiness,
     ServingProcess,
     outage_fields,
+    recent_outage_fields,
     scoring_fields,
     snapshot,
     snapshot_without_data,
@@ -87,6 +88,8 @@ class DashboardService:
         document = self._snapshot(process, readiness, as_of_s=now_s if outage is None else outage.since_s)
         if outage is not None:
             document.update(outage_fields(outage.cause, now_s - outage.since_s))
+        if (recent := self._contact.recent_outage()) is not None:
+            document.update(recent_outage_fields(recent.began_s, recent.ended_s))
         if process.role == "scoring":
             document.update(scoring_fields(state.fleet, state.flags, state.flag_defaults))
         return msgspec.json.encode(document)
@@ -103,8 +106,7 @@ class DashboardService:
         )
         found = [] if readiness.problem is None else [f"This replica is not ready: {readiness.problem}"]
         found += problems.flag_problems((*state.ignored_flags, *state.implausible_flags))
-        expects_reports = self._contact.expects_reports()
-        found += problems.node_problems(state.fleet.nodes.values(), as_of_s, expects_reports=expects_reports)
+        found += self._node_problems(as_of_s)
         found += problems.deleted_node_problems(state.ledger.sandboxes_without_node())
         found += problems.pool_problems(pools)
         found += problems.waiting_problems(queues.waiting)
@@ -121,6 +123,14 @@ class DashboardService:
             entries=self._decisions(),
             history_interval_seconds=INTERVAL_SECONDS,
         )
+
+    def _node_problems(self, as_of_s: float) -> list[str]:
+        contact = self._contact
+        nodes = self._state.fleet.nodes.values()
+        in_doubt = [node for node in nodes if contact.may_be_unready_from_outage(node)]
+        others = [node for node in nodes if not contact.may_be_unready_from_outage(node)]
+        found = problems.node_problems(others, as_of_s, expects_reports=contact.expects_reports())
+        return found + problems.unready_after_outage_problems(len(in_doubt))
 
     def _spread(self) -> Spread:
         return cpu_spread(self._state.fleet.nodes.values(), self._state.flags.parameters)

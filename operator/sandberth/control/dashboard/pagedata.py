@@ -18,6 +18,7 @@ from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.spread import Spread
 from sandberth.flags import Flags
 from sandberth.kube.names import FreshReason
+from sandberth.kube.resources.objects import utc
 
 _MAX_STALE_NAMES = 20
 _SCORING_FLAGS = (
@@ -69,6 +70,11 @@ def snapshot_without_data(process: ServingProcess, cause: str) -> dict[str, Any]
 
 def outage_fields(cause: str, age_seconds: float) -> dict[str, Any]:
     return {"outage": {"cause": cause, "ageSeconds": int(age_seconds)}}
+
+
+def recent_outage_fields(began_s: float | None, ended_s: float) -> dict[str, Any]:
+    began_at = None if began_s is None else utc(began_s).isoformat()
+    return {"recentOutage": {"beganAt": began_at, "endedAt": utc(ended_s).isoformat()}}
 
 
 def snapshot(

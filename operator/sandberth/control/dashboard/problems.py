@@ -27,6 +27,13 @@ def node_problems(nodes: Iterable[Node], now_s: float, *, expects_reports: bool)
     return _first_of_each(by_reason, "node")
 
 
+def unready_after_outage_problems(node_count: int) -> list[str]:
+    if not node_count:
+        return []
+    subject = counted(node_count, "node is", "nodes are")
+    return [f"{subject} not ready, perhaps only because the API server was unreachable; wait a minute before you act"]
+
+
 def deleted_node_problems(sandboxes_by_node: Mapping[str, int]) -> list[str]:
     sentences = []
     for name, count in sorted(sandboxes_by_node.items()):

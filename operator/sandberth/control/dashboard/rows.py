@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from sandberth.control.nodes.conditions import fresh_reason, schedulability_of
 from sandberth.core.accounting.account import Account
+from sandberth.core.accounting.allocation import Allocation, AllocationState
 from sandberth.core.accounting.reconciliation import unconfirmed_among
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.kube.names import SchedulableReason
@@ -16,6 +17,9 @@ class Row(NamedTuple):
     `confirmed` (in the last report), `unconfirmed` (created since) and `in_progress` (being created) add up to the
     reconciled sum. `reported` is the last report's allocated CPU, which the metrics mode uses. Unlike `confirmed`, it
     includes sandboxes that have ended since.
+
+    `sandboxes`, `starting` and `warm` count only Pods that are known to exist, as kubectl does. While the API server is
+    down, a Sandbox that waits for quota gets no answer to its create, and would otherwise count as placed too.
     """
 
     name: str
@@ -31,6 +35,7 @@ class Row(NamedTuple):
     memory_used: int | None
     sandboxes: int
     starting: int
+    creating: int  # The number of Pods that have a reservation here, but are not known to exist.
     zombies: int
     report_age_seconds: int | None
     fresh: str
@@ -113,6 +118,9 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
     schedulability = schedulability_of(node, overcommit_percent, now_s)
     # Only the list of problems knows whether a report is stale because of the reporter or of an outage.
     hides_message = node.health.is_failing or schedulability.reason is SchedulableReason.STALE
+    reservations = _reservations_without_pod(account)
+    reserved_warm = [each for each in reservations if each.warm]
+    reserved_sandboxes = len(reservations) - len(reserved_warm)
     return Row(
         name=node.facts.name,
         cpu=allocatable.cpu_millicores,
@@ -125,18 +133,26 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
         memory=allocatable.memory_bytes,
         memory_held=account.reserved_memory(),
         memory_used=None if used is None else used.memory_bytes,
-        sandboxes=account.sandboxes + _reported_only_sandboxes(account, pool_uids),
-        starting=account.starting,
+        sandboxes=account.sandboxes - reserved_sandboxes + _reported_only_sandboxes(account, pool_uids),
+        starting=account.starting - reserved_sandboxes,
+        creating=len(reservations),
         zombies=account.reconciliation.zombies,
         report_age_seconds=None if age is None else max(0, int(age)),
         fresh=fresh.value,
         schedulable=schedulability.reason.value,
-        warm=account.warm,
-        warm_cpu=account.score.warm_cpu,
+        warm=account.warm - len(reserved_warm),
+        warm_cpu=account.score.warm_cpu - sum(each.nominal.cpu_millicores for each in reserved_warm),
         dedicated=schedulability.needs_only_toleration,
         for_system=node.facts.is_for_system_pods,
         message="" if hides_message else schedulability.message,
     )
+
+
+def _reservations_without_pod(account: Account) -> list[Allocation]:
+    if not account.optimistic.creates_in_progress:
+        return []
+    allocations = account.allocations.values()
+    return [each for each in allocations if each.attempt_id is not None and each.state is AllocationState.RESERVED]
 
 
 def _reported_only_sandboxes(account: Account, pool_uids: Container[str]) -> int:

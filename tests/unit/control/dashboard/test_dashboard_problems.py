@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager
+from datetime import datetime
 
 import pytest
 
@@ -22,7 +23,10 @@ async def dashboard(readiness=Readiness):
     async with virtual_cluster() as cluster:
         cluster.add_node("a")
         answer_reads(cluster)
-        page = DashboardService(cluster.leader.state, role=str, leader=str, queues=Queues, readiness=readiness)
+        leader = cluster.leader
+        page = DashboardService(
+            leader.state, role=str, leader=str, queues=lambda: Queues(waiting=leader.waiting()), readiness=readiness
+        )
         running = asyncio.create_task(page.run())
         await asyncio.sleep(1)
         yield cluster, lambda: json.loads(page.compose())
@@ -36,6 +40,21 @@ def answer_reads(cluster, error=None):
         return b'{"metadata": {"resourceVersion": "1"}, "items": []}'
 
     cluster.api.client.list = read
+
+
+def set_ready(cluster, name, status):
+    node = cluster.api.objects[node_path(name)]
+    node["status"]["conditions"] = [{"type": "Ready", "status": status}]
+    cluster.api.store(node_path(name), node)
+
+
+async def interrupt_api_server(cluster, seconds):
+    """Fail all reads while node a sends no report, and return once the dashboard has noticed the end."""
+    cluster.reporters["a"].cancel()
+    answer_reads(cluster, REFUSED)
+    await asyncio.sleep(seconds)
+    answer_reads(cluster)
+    await asyncio.sleep(2)
 
 
 @in_virtual_time
@@ -83,6 +102,85 @@ async def test_api_server_that_returns_only_briefly_gets_no_reporter_blamed():
             await asyncio.sleep(seconds)
 
         assert snapshot()["problems"] == []
+
+
+@in_virtual_time
+async def test_sandboxes_whose_creates_get_no_answer_count_only_as_waiting():
+    async def fail(_body):
+        raise Unreachable("POST", "/api/v1/pods", ConnectionResetError())
+
+    async with dashboard() as (cluster, snapshot):
+        cluster.submit("team", "running", a_spec())
+        await asyncio.sleep(5)
+        cluster.api.create_pod = fail
+
+        for number in range(7):
+            cluster.submit("team", f"box-{number}", a_spec())
+        await asyncio.sleep(45)
+
+        totals = snapshot()["totals"]
+        assert (totals["sandboxes"], totals["starting"], totals["waiting"]) == (1, 0, 7)
+
+
+@pytest.mark.parametrize("outages", [1, 2])
+@in_virtual_time
+async def test_node_is_blamed_only_if_it_stays_unready_for_a_minute_after_an_outage(outages):
+    async with dashboard() as (cluster, snapshot):
+        cluster.submit("team", "box", a_spec())
+        await asyncio.sleep(10)
+
+        for _ in range(outages):
+            await interrupt_api_server(cluster, 45)
+            set_ready(cluster, "a", "Unknown")
+            await asyncio.sleep(1)
+
+        (problem,) = snapshot()["problems"]
+        assert problem.startswith("1 node is not ready, perhaps only because the API server was unreachable")
+        await asyncio.sleep(60)
+        (problem,) = snapshot()["problems"]
+        assert "declare it dead" in problem
+
+
+@in_virtual_time
+async def test_node_that_was_not_ready_before_an_outage_is_still_blamed_after_it():
+    async with dashboard() as (cluster, snapshot):
+        cluster.submit("team", "box", a_spec())
+        await asyncio.sleep(10)
+        set_ready(cluster, "a", "Unknown")
+
+        await interrupt_api_server(cluster, 45)
+
+        (problem,) = snapshot()["problems"]
+        assert "declare it dead" in problem
+
+
+@in_virtual_time
+async def test_times_of_an_outage_are_shown_for_a_minute_after_it():
+    async with dashboard() as (cluster, snapshot):
+        await asyncio.sleep(10)
+        began_s = cluster.leader.state.wall_s()
+
+        await interrupt_api_server(cluster, 45)
+
+        times = {key: datetime.fromisoformat(text).timestamp() for key, text in snapshot()["recentOutage"].items()}
+        assert times == pytest.approx({"beganAt": began_s, "endedAt": began_s + 45}, abs=6)
+        await asyncio.sleep(60)
+        assert "recentOutage" not in snapshot()
+
+
+@in_virtual_time
+async def test_outage_that_is_older_than_the_process_has_no_known_beginning():
+    async with virtual_cluster() as cluster:
+        answer_reads(cluster, REFUSED)
+        page = DashboardService(cluster.leader.state, role=str, leader=str, queues=Queues)
+        running = asyncio.create_task(page.run())
+        await asyncio.sleep(30)
+
+        answer_reads(cluster)
+        await asyncio.sleep(2)
+
+        assert json.loads(page.compose())["recentOutage"]["beganAt"] is None
+        running.cancel()
 
 
 @pytest.mark.parametrize("error", [None, ApiError(429, "TooManyRequests", "later")], ids=["quiet", "throttled"])

@@ -73,7 +73,23 @@ def test_dashboard_shows_the_cpu_of_reported_pods_unreported_pods_and_reservatio
         row.confirmed + row.unconfirmed + row.in_progress
         == fleet.ledger.account("uid-of-node-a").reconciled.cpu_millicores
     )
-    assert (row.reported, row.used, row.memory_used, row.sandboxes) == (1_500, 300, GIB, 3)
+    assert (row.reported, row.used, row.memory_used, row.sandboxes) == (1_500, 300, GIB, 2)
+
+
+def test_dashboard_counts_a_pod_only_once_it_is_known_to_exist() -> None:
+    fleet = a_fleet()
+    rows = Rows()
+    for attempt_id in ("box.1", "pool.1"):
+        fleet.ledger.reserve(attempt_id, "uid-of-node-a", a_size(), some_requests(a_size()))
+    fleet.ledger.set_warm("pool.1", warm=True)
+
+    (before,) = rows.build(fleet, overcommit_percent=400, now_s=NOW_S)
+    fleet.ledger.pod_observed(a_pod("box.1", pod_uid="p1", starting=True))
+    fleet.ledger.pod_observed(a_pod("pool.1", pod_uid="p2", starting=True))
+    (after,) = rows.build(fleet, overcommit_percent=400, now_s=NOW_S)
+
+    assert (before.sandboxes, before.starting, before.warm, before.warm_cpu, before.creating) == (0, 0, 0, 0, 2)
+    assert (after.sandboxes, after.starting, after.warm, after.warm_cpu, after.creating) == (1, 1, 1, 1_000, 0)
 
 
 def test_dashboard_row_of_a_node_without_a_report_has_no_values_instead_of_zeros() -> None:
