@@ -10,6 +10,7 @@ import time
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from functools import partial
+from math import inf
 from random import Random
 from typing import Generic, TypeVar
 
@@ -20,7 +21,7 @@ from sandberth.kube.api.client import Client, Params
 from sandberth.kube.api.errors import ApiError, IdleStream, Unreachable
 from sandberth.kube.api.listing import PAGE_SIZE, PAGE_TIMEOUT_SECONDS, Page, decode_page, raw_key, read_page
 from sandberth.kube.api.restores import RestoreCheck, WentBack, check_version, read_despite_lag
-from sandberth.kube.api.retries import retry_after_seconds, watch_pause
+from sandberth.kube.api.retries import API_SERVER_STARTUP_SECONDS, retry_after_seconds, watch_pause
 from sandberth.kube.api.store import Key, Store
 
 T = TypeVar("T")
@@ -98,6 +99,7 @@ class Informer(Generic[T]):
         self._position: str | None = None  # The resourceVersion to watch from. None means that a list is needed first.
         self._failures = 0  # The number of list or watch requests that have failed in a row.
         self._was_unreachable = False
+        self._unreachable_at = -inf
         self._synced = asyncio.Event()
         self.obstacle: str | None = None  # The reason why list requests fail, or None while they succeed.
         self._failing_since: float | None = None
@@ -157,6 +159,12 @@ class Informer(Generic[T]):
         return 0.0 if self._failing_since is None else self._clock() - self._failing_since
 
     @property
+    def has_lasting_obstacle(self) -> bool:
+        """Whether `obstacle` has lasted for longer than a restart of the API server can explain."""
+        seconds_since_outage = self._clock() - self._unreachable_at
+        return min(self.seconds_without_list(), seconds_since_outage) >= API_SERVER_STARTUP_SECONDS
+
+    @property
     def is_unanswered(self) -> bool:
         """Whether the last failed request got no response."""
         return self._was_unreachable
@@ -214,6 +222,8 @@ class Informer(Generic[T]):
             # gets 410 Gone, and the new list should then follow quickly.
             self._failures = 1
         self._was_unreachable = is_unreachable
+        if is_unreachable:
+            self._unreachable_at = self._clock()
         # After a long time without any event, only a new list shows whether the watch has missed changes.
         is_silent = self.seconds_since_activity() >= self._idle_seconds
         if is_silent or not _keeps_position(error):

@@ -18,7 +18,7 @@ from sandberth.control.sandboxes.waiting.queues import WaitQueues
 from sandberth.control.scheduling.admission import needs_non_root
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
 from sandberth.core.errors import SandberthError
-from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.names import PlacedReason
 from sandberth.kube.resources.pods import PodFacts
 
@@ -68,9 +68,13 @@ class Creates:
         self._adopt_own_write(work)
 
     async def _schedule_retry(self, work: Work, unanswered: Unanswered) -> Result:
-        self._waits.leave_queues(work.uid)
         request = work.notes.attempts.open_request
         retry = Result(self._waits.retries.pause_after_create(request, unanswered.error))
+        # An outage frees no quota, so the Sandbox keeps its reason and its position. If it left the queue, the next
+        # one would try in vain too, until all of them had reserved room on a node.
+        if _waits_for_quota(work) and isinstance(unanswered.error, Unreachable):
+            return retry
+        self._waits.leave_queues(work.uid)
         if request is None or not request.is_overdue(self._state.now_s()):
             return retry
         if request.sends_in_doubt > 0:
@@ -96,11 +100,13 @@ class Creates:
         attempts = work.notes.attempts
         if attempts.open_request is not None and attempts.open_request.began_s is None:
             attempts.open_request.began_s = work.now_s
+        is_repeat = attempts.open_request is not None and attempts.open_request.tries > 0
+        # The report must not overwrite the reason why an earlier create was rejected, also not after an outage.
+        was_rejected = work.notes.backoff.rejections > 0 or (is_repeat and _waits_for_quota(work))
         sending = asyncio.ensure_future(self._binder.send(work.uid, attempts))
         try:
             done, _ = await asyncio.wait({sending}, timeout=_REPORT_UNANSWERED_AFTER_SECONDS)
-            # The report must not overwrite the reason why an earlier create was rejected.
-            if not done and not work.notes.backoff.rejections:
+            if not done and not was_rejected:
                 # A failed report must not end the wait for the response.
                 with suppress(SandberthError):
                     await self._report_unanswered(work, f"the {_request_kind(work)} is not answered yet")
@@ -127,6 +133,10 @@ class Creates:
         if sandbox.generation == work.sandbox.generation and sandbox.deletion_timestamp is None:
             work.seen = newest
             work.sandbox = sandbox
+
+
+def _waits_for_quota(work: Work) -> bool:
+    return work.seen.waiting_reason == PlacedReason.QUOTA_EXCEEDED
 
 
 def _request_kind(work: Work) -> str:
