@@ -40,6 +40,7 @@ class CachedSandbox:
     # False if the Sandbox's status could not be encoded as JSON. The cached `content` then has an empty status.
     has_whole_status: bool = True
     claimed_pod_uid: str = ""  # The UID of the warm Pod that a Running Sandbox names in its status.
+    is_suspended: bool = False  # According to its status, which follows `spec.suspended` once the operator has acted.
 
     @property
     def is_finished(self) -> bool:
@@ -88,6 +89,7 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
         not_running_reason=_not_running_reason(status, phase) if should_run else "",
         has_whole_status=has_whole_status,
         claimed_pod_uid=_claimed_pod_uid(status) if phase == Phase.RUNNING else "",
+        is_suspended=phase == Phase.PENDING and _placed_reason(status) == PlacedReason.SUSPENDED,
     )
 
 

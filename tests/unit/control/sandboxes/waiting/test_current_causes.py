@@ -186,3 +186,12 @@ def test_cause_of_a_wait_ignores_the_number_and_order_of_rejected_nodes():
 
     assert cause("2 InsufficientCPU, 1 Cordoned") == cause("2 Cordoned, 1 InsufficientCPU")
     assert cause("2 InsufficientCPU, 1 Cordoned") != cause("3 Cordoned")
+
+
+def test_cause_of_a_wait_for_quota_has_the_resource_but_not_the_amounts():
+    def cause(resource, amount):
+        amounts = f"requested: {resource}={amount}, used: {resource}=4, limited: {resource}=4"
+        return cause_of("QuotaExceeded", f"exceeded quota: team, {amounts}")
+
+    assert cause("limits.cpu", "1") == cause("limits.cpu", "500m")
+    assert cause("limits.cpu", "1") != cause("requests.memory", "1")
