@@ -216,4 +216,4 @@ def test_sandboxes_are_placed_while_every_flag_is_invalid_even_after_a_restart(
     sandboxes.has_phase("Running", "after")
 
     assert _in_force(operator) == installed()  # A restarted operator does not remember the last valid value of a flag.
-    assert operator.has_logged("best-of-k-alpha=¿?", "it stays at 50")
+    assert operator.has_logged("best-of-k-alpha=¿?", "it falls back to 50")
