@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 
 import pytest
-from playwright.sync_api import Browser, expect
+from playwright.sync_api import Browser, Page, expect
 
 from tests.integration.support.browser import DESKTOP, PHONE, chromium, visit
 from tests.integration.support.harness import wait_for
@@ -61,6 +61,14 @@ def a_busy_moment() -> dict[str, object]:
     return moment
 
 
+def set_hidden(page: Page, is_hidden: bool) -> None:
+    page.evaluate(
+        """value => { Object.defineProperty(document, "hidden", {value, configurable: true});
+        document.dispatchEvent(new Event("visibilitychange")); }""",
+        is_hidden,
+    )
+
+
 @pytest.mark.parametrize("text", HOSTILE)
 def test_dashboard_renders_markup_and_scripts_in_its_data_as_plain_text(
     browser: Browser, server: SnapshotServer, text: str
@@ -100,7 +108,7 @@ def test_dashboard_renders_markup_and_scripts_in_its_data_as_plain_text(
 def test_dashboard_on_a_phone_has_no_horizontal_scrolling_and_large_touch_targets(
     browser: Browser, server: SnapshotServer
 ) -> None:
-    server.show(a_busy_moment())
+    server.show(a_busy_moment() | {"problems": ["a problem"], "furtherWaits": ["a wait"]})
 
     with visit(browser, server.url, viewport=PHONE, has_touch=True, is_mobile=True) as visitor:
         visitor.is_live()
@@ -334,14 +342,12 @@ def test_dashboard_tells_of_a_recent_outage_and_of_the_creates_that_its_figures_
     with visit(browser, server.url, timezone_id="UTC") as visitor:
         notice = visitor.page.locator("#recent-outage")
         expect(notice).to_contain_text("could not reach the API server from 12:00:00 to 12:00:45.")
-        visitor.shows_figure("limit", "20 % of 256, includes 4 being created")
         visitor.shows_figure("creating", "CPU held and memory reserved include 7 Pods being created")
         visitor.screenshot("recent-outage")
 
-        server.show(a_snapshot(a_row("node-1", in_progress=0)))
+        server.show(a_snapshot(a_row("node-1")))
 
         expect(notice).to_be_hidden()
-        visitor.shows_figure("limit", "19 % of 256")
         visitor.shows_figure("creating", "")
 
 
@@ -381,16 +387,103 @@ def test_dashboard_closes_its_event_stream_while_the_tab_is_hidden(browser: Brow
         assert server._server is not None
         watchers = server._server
 
-        visitor.page.evaluate(
-            """() => { Object.defineProperty(document, "hidden", {value: true, configurable: true});
-            document.dispatchEvent(new Event("visibilitychange")); }"""
-        )
+        set_hidden(visitor.page, True)
         wait_for(lambda: watchers.watchers == 0, what="the stream is closed")
-        visitor.page.evaluate(
-            """() => { Object.defineProperty(document, "hidden", {value: false, configurable: true});
-            document.dispatchEvent(new Event("visibilitychange")); }"""
-        )
+        set_hidden(visitor.page, False)
         visitor.is_live()
+
+
+def test_dashboard_gives_the_age_of_its_data_and_no_times_that_a_hidden_tab_has_missed(browser, server):
+    with visit(browser, server.url, timezone_id="UTC") as visitor:
+        page = visitor.page
+        notice = page.locator("#notice")
+        page.clock.set_fixed_time("2026-11-30T12:00:00Z")
+        page.reload()
+        visitor.is_live()
+
+        set_hidden(page, True)
+        server.stop()
+        page.clock.set_fixed_time("2026-11-30T12:10:00Z")
+        set_hidden(page, False)
+
+        expect(notice).to_have_text("The operator has not responded since some time after 12:00:00.")
+        expect(page.locator("#outage")).to_have_text("The data below is 10 min old.")
+        visitor.screenshot("away-after-hidden")
+
+        set_hidden(page, True)
+        server.start()
+        page.clock.set_fixed_time("2026-11-30T12:30:00Z")
+        set_hidden(page, False)
+
+        expect(notice).to_contain_text("unreachable from some time after 12:00:00 to some time before 12:30:00.")
+        expect(page.locator("#outage")).to_be_hidden()
+
+        set_hidden(page, True)
+        moment = a_snapshot()
+        moment["process"] |= {"started": "life-2", "upSeconds": 60}
+        server.show(moment)
+        set_hidden(page, False)
+
+        expect(notice).to_have_text("The operator restarted at 12:29:00.")
+
+
+def test_dashboard_counts_suspended_sandboxes_and_advises_no_first_sandbox_if_some_exist(browser, server):
+    moment = a_snapshot(a_row("node-1"))
+    moment["totals"] |= {"suspended": 3}
+    server.show(moment)
+
+    with visit(browser, server.url) as visitor:
+        visitor.shows_figure("starting", "1 starting, plus 3 suspended")
+        visitor.shows_figure("no-entries", "None since this process started, 60 s ago.")
+
+
+def test_further_waits_show_after_a_click_and_stay_open_while_they_change(browser, server):
+    moment = a_snapshot(a_row("node-1"), problems=["NoEligibleNode also applies to 1 more Sandbox in 1 namespace"])
+    server.show(moment | {"furtherWaits": ["typo: 1 NodeSelector"]})
+
+    with visit(browser, server.url) as visitor:
+        wait = visitor.page.locator("#further-waits li")
+        expect(wait).to_have_text("typo: 1 NodeSelector")
+        expect(wait).to_be_hidden()
+
+        visitor.page.get_by_text("Why the others wait").click()
+        server.show(moment | {"furtherWaits": [f"{MARKUP}: 2 NodeSelector"]})
+
+        expect(wait).to_have_text(f"{MARKUP}: 2 NodeSelector")
+        expect(wait).to_be_visible()
+
+
+# This script returns each count that is followed by a reason, and whether the two are on one line.
+COUNTS_AND_REASONS = """() => {
+  const found = [], range = document.createRange();
+  const walker = document.createTreeWalker(document.querySelector("main"), NodeFilter.SHOW_TEXT);
+  while (walker.nextNode()) {
+    for (const pair of walker.currentNode.data.matchAll(/\\d+ (Cordoned|PodLost|Tainted|full|tainted)/g)) {
+      range.setStart(walker.currentNode, pair.index);
+      range.setEnd(walker.currentNode, pair.index + pair[0].length);
+      found.push([pair[0], range.getClientRects().length === 1]);
+    }
+  }
+  return found;
+}"""
+
+
+def test_no_line_breaks_between_a_count_and_its_reason(browser, server):
+    counts = {"PodLost": 12, "Cordoned": 1_300, "Tainted": 4}
+    rows = [a_row(state, schedulable=state) for state in ("Cordoned", "Tainted", "Full")]
+    no_node = a_placement(node=None, candidates=[], rejected=counts)
+    problem = "box: 0 of 316 nodes are eligible: 12 PodLost, 300 Cordoned, 4 Tainted"
+    server.show(a_snapshot(*rows, waiting=counts, placements=[no_node], problems=[problem]))
+
+    with visit(browser, server.url) as visitor:
+        visitor.is_live()
+        for width in (360, 390, 430, 705, 1_120, 1_280):
+            visitor.page.set_viewport_size({"width": width, "height": 900})
+
+            found = visitor.page.evaluate(COUNTS_AND_REASONS)
+
+            assert len(found) == 11
+            assert [text for text, is_on_one_line in found if not is_on_one_line] == [], width
 
 
 def test_dashboard_shows_pools_and_warm_pods_only_while_pools_exist(browser: Browser, server: SnapshotServer) -> None:

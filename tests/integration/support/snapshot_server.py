@@ -76,6 +76,7 @@ def a_snapshot(*rows: list[Any], **fields: Any) -> Snapshot:
             "sandboxes": 26 * len(rows),
             "starting": 1,
             "waiting": 0,
+            "suspended": 0,
             "queued": 0,
             "zombies": 0,
         },
@@ -92,6 +93,7 @@ def a_snapshot(*rows: list[Any], **fields: Any) -> Snapshot:
         "pools": [],
         "waiting": {},
         "problems": [],
+        "furtherWaits": [],
         "placements": [],
         **fields,
     }

@@ -19,6 +19,12 @@ const program = () => scoring ? "The scheduler extender" : "The operator", verb 
 
 function put(element, text) { if (element.textContent !== text) element.textContent = text; }
 function make(tag, className, text) { const e = document.createElement(tag); if (className) e.className = className; if (text !== undefined) e.textContent = text; return e; }
+const LIST_ITEM = /((?<=^|, ).+?(?:,(?= )|$))/, COUNTED_REASON = /((?<=^| )\d[\d,]* [A-Z]\w+,?)/;
+// Like `put`, but keeps each match on one line. A count at the end of a line would seem to belong to the reason before it.
+function putTogether(element, text, pattern) {
+  if (element.textContent !== text) element.replaceChildren(...text.split(pattern).map((part, i) => i % 2 ? make("span", "together", part) : part));
+  return element;
+}
 // A browser does not break a line after a dot, so it would break a long host name in the middle of a word.
 function nameCell(tag, name) { const e = make(tag, "name"); e.append(...name.split(/(?<=\.)/).flatMap((part, i) => i ? [make("wbr"), part] : [part])); return e; }
 function duration(s) { return s < 90 ? `${Math.round(s)} s` : s < 5400 ? `${Math.round(s / 60)} min` : s < 129600 ? `${Math.round(s / 3600)} h` : `${Math.round(s / 86400)} d`; }
@@ -172,9 +178,10 @@ function entry(p) {
   const what = make("span", "what"); what.append(make("span", "", `${p.namespace}/`), make("b", "", p.name));
   summary.append(what, make("span", "quiet", p.decidedAt ? clock(new Date(p.decidedAt)) : ""));
   const passed = Object.entries(p.rejected);
-  summary.append(make("span", "more", p.node === null ? `no node: ${passed.map(([why, n]) => `${n} ${why}`).join(", ") || "there is none"}` : `${p.pool ? "warm, " : ""}${scoring ? "recommended" : "to"} ${p.node}, score ${p.score.toFixed(4)}, best of ${p.sampled}`));
+  const outcome = p.node === null ? `no node: ${countsText(passed) || "there is none"}` : `${p.pool ? "warm, " : ""}${scoring ? "recommended" : "to"} ${p.node}, score ${p.score.toFixed(4)}, best of ${p.sampled}`;
+  summary.append(putTogether(make("span", "more"), outcome, COUNTED_REASON));
   const body = make("div");
-  body.append(make("p", "", p.message));
+  body.append(putTogether(make("p"), p.message, COUNTED_REASON));
   if (p.candidates.length) {
     const table = make("table"), head = table.createTHead().insertRow(), rest = table.createTBody();
     ["Candidate", "Score", "Accounted CPU", `Being ${verb()}`, "Report age"].forEach((text, i) => { const th = make("th", i ? "number" : "", text); th.scope = "col"; head.append(th); });
@@ -184,7 +191,7 @@ function entry(p) {
     }
     body.append(table);
   }
-  if (passed.length && p.node !== null) body.append(make("p", "quiet", `Passed over: ${passed.map(([why, n]) => `${n} ${why}`).join(", ")}`));
+  if (passed.length && p.node !== null) body.append(putTogether(make("p", "quiet"), `Passed over: ${countsText(passed)}`, COUNTED_REASON));
   if (!scoring) body.append(make("p", "quiet", `Attempt ${p.attempt}, ${p.view} mode`));
   details.append(summary, body); li.append(details); li.dataset.number = p.number;
   return li;
@@ -229,11 +236,13 @@ function drawPodFigures(pods) {
 function countsText(counts) {
   return [...counts].map(([what, count]) => `${whole.format(count)} ${what}`).join(", ");
 }
-function drawProblems(problems) {
-  const list = $("problems");
-  list.hidden = !problems.length;
-  while (list.children.length > problems.length) list.lastElementChild.remove();
-  problems.forEach((text, i) => put(list.children[i] || list.appendChild(make("li")), text));
+function drawSentences(list, sentences) {
+  while (list.children.length > sentences.length) list.lastElementChild.remove();
+  sentences.forEach((text, i) => putTogether(list.children[i] || list.appendChild(make("li")), text, COUNTED_REASON));
+}
+function drawProblems({problems, furtherWaits}) {
+  $("problem-box").hidden = !problems.length; drawSentences($("problems"), problems);
+  $("further").hidden = !furtherWaits.length; drawSentences($("further-waits"), furtherWaits);
 }
 function staleText({count, names}) {
   if (!count) return "none is stale";
@@ -244,16 +253,17 @@ function drawNodeFigures() {
   figure("open", whole.format(nodes.filter(n => n.open).length), ` of ${whole.format(nodes.length)}`);
   const closed = new Map();
   for (const n of nodes) if (!n.open) closed.set(n.state, (closed.get(n.state) || 0) + 1);
-  put($("shut"), countsText(closed) || "none is unschedulable");
+  putTogether($("shut"), countsText(closed) || "none is unschedulable", LIST_ITEM);
 }
 function drawSandboxFigures(t, waiting) {
   put($("sandboxes"), whole.format(t.sandboxes));
   const details = [`${whole.format(t.starting)} starting`];
   if (t.queued) details.push(`${whole.format(t.queued)} to reconcile`);
   if (t.zombies) details.push(plural(t.zombies, "zombie"));
-  put($("starting"), details.join(", "));
+  if (t.suspended) details.push(`plus ${whole.format(t.suspended)} suspended`);
+  putTogether($("starting"), details.join(", "), LIST_ITEM);
   put($("waiting"), whole.format(t.waiting));
-  put($("waiting-note"), countsText(Object.entries(waiting)) || "none is waiting");
+  putTogether($("waiting-note"), countsText(Object.entries(waiting)) || "none is waiting", LIST_ITEM);
 }
 function outageText({cause, ageSeconds}) {
   if (ageSeconds === null) return `${program()} has not read the cluster yet, so nothing is known. Cause: ${cause}`;
@@ -264,17 +274,19 @@ function recentOutageText({beganAt, endedAt}) {
   return `${program()} could not reach the API server ${period}. Nodes and their reports may need a minute to catch up.`;
 }
 function drawHeld() {
-  const held = sumOfNodes("held"), all = sumOfNodes("limit"), inProgress = sumOfNodes("in_progress"), creating = sumOfNodes("creating");
-  put($("held"), totalCores(held));
-  const details = all ? [`${percent(held / all)} of ${totalCores(all)}`] : [];
-  if (inProgress) details.push(`includes ${totalCores(inProgress)} being ${verb()}`);
-  put($("limit"), details.join(", "));
+  const held = sumOfNodes("held"), all = sumOfNodes("limit"), creating = sumOfNodes("creating");
+  put($("held"), totalCores(held)); put($("limit"), all ? `${percent(held / all)} of ${totalCores(all)}` : "");
   put($("creating"), creating ? `CPU held and memory reserved include ${plural(creating, "Pod")} being ${verb()}` : "");
+}
+function noDecisionsText({process, totals}) {
+  if (process.role === "standby") return "This replica is on standby. Only the leader places Sandboxes.";
+  const none = `None since this process started, ${duration(process.upSeconds)} ago.`;
+  if (scoring) return `${none} Pods with schedulerName: sandberth show here.`;
+  return totals.sandboxes || totals.waiting || totals.suspended ? none : "None yet. Apply a Sandbox, and it shows here.";
 }
 function drawProcess({role, leader, version, upSeconds}) {
   $("role").hidden = false; $("role").dataset.tone = scoring || role === "leading" ? "good" : "warn";
   put($("role"), scoring ? "Scores for kube-scheduler" : role === "leading" ? "Leader" : role === "starting" ? "Starting" : `Standby; leader: ${leader || "none"}`);
-  put($("no-entries"), scoring ? "None yet. Create a Pod with schedulerName: sandberth, and it shows here." : role === "standby" ? "This replica is on standby. Only the leader places Sandboxes." : "None yet. Apply a Sandbox, and it shows here.");
   put($("about"), `Read-only. Sandberth ${version}, up for ${duration(upSeconds)}.`);
 }
 function draw(s) {
@@ -296,7 +308,8 @@ function drawCluster(s) {
   const t = s.totals;
   if (scoring) drawPodFigures(s.pods); else drawSandboxFigures(t, s.waiting);
   drawNodeFigures();
-  drawProblems(s.problems);
+  drawProblems(s);
+  put($("no-entries"), noDecisionsText(s));
   figure("reports", whole.format(t.nodes - s.stale.count), ` of ${whole.format(t.nodes)}`);
   put($("stale"), staleText(s.stale));
   drawHeld();
@@ -307,17 +320,41 @@ function drawCluster(s) {
 }
 
 // --- the connection ---
-let source = null, heard = 0, tries = 0, awaySince = null, retry = 0, noticeEnds = 0;
+// A hidden tab closes its stream, and a sleeping computer loses it. After a longer gap than this between two
+// observations, the page does not know when the operator went away or came back.
+const MAX_GAP_MS = SILENCE_MS + 2000;
+let source = null, heard = 0, tries = 0, retry = 0, noticeEnds = 0;
+let answeredAt = 0, dataAt = 0;  // By the wall clock, which also runs during sleep.
+let away = null;  // While there is no answer: the times of the first and the last failure.
 function link(tone, text) { $("link").dataset.tone = tone; put($("link"), text); }
 function notice(tone, text) { $("notice").hidden = !text; $("notice").dataset.tone = tone; put($("notice"), text); }
+function awayBeginning() {
+  const time = clock(new Date(answeredAt));
+  return away.firstFailedAt - answeredAt > MAX_GAP_MS ? `some time after ${time}` : time;
+}
+function awayEnd(now) {
+  const time = clock(new Date(now));
+  return now - away.lastFailedAt > MAX_GAP_MS ? `some time before ${time}` : time;
+}
+function returnText({started, upSeconds}, now) {
+  const restarted = life && started !== life;
+  if (away) return `${program()} was unreachable from ${awayBeginning()} to ${awayEnd(now)}${restarted ? " and has restarted" : ""}.`;
+  return restarted ? `${program()} restarted at ${clock(new Date(now - 1000 * upSeconds))}.` : "";
+}
+// The age is no part of the notice, because a screen reader would then repeat that every second.
+function drawAge() {
+  $("outage").hidden = $("main").hidden;
+  put($("outage"), `The data below is ${duration(Math.max(0, Date.now() - dataAt) / 1000)} old.`);
+}
 function connect() {
   clearTimeout(retry); source?.close(); heard = performance.now();
   const own = source = new EventSource("events");
   own.onmessage = event => {
-    const snapshot = JSON.parse(event.data), wasAway = awaySince, restarted = life && snapshot.process.started !== life;
-    heard = performance.now(); tries = 0; awaySince = null;
+    const snapshot = JSON.parse(event.data), now = Date.now(), news = returnText(snapshot.process, now);
+    heard = performance.now(); tries = 0; away = null;
+    answeredAt = now; dataAt = now - 1000 * (snapshot.outage?.ageSeconds ?? 0);
     draw(snapshot);
-    if (wasAway) { notice("warn", `${program()} was unreachable from ${clock(wasAway)} to ${clock(new Date())}${restarted ? " and has restarted" : ""}.`); noticeEnds = heard + NOTICE_MS; }
+    if (news) { notice("warn", news); noticeEnds = heard + NOTICE_MS; }
     else if (heard > noticeEnds) notice("", "");
   };
   own.onerror = () => { if (own === source) lost(); };
@@ -325,17 +362,20 @@ function connect() {
 function lost() {
   source?.close(); source = null;
   if (document.hidden) return;
-  if (life && !awaySince) {
-    awaySince = new Date(); $("main").classList.add("away"); document.title = "Sandberth (away)"; noticeEnds = 0;
-    $("outage").hidden = true;  // Its age would stand still.
+  if (life) {
+    away = {firstFailedAt: away?.firstFailedAt ?? Date.now(), lastFailedAt: Date.now()};
+    $("main").classList.add("away"); document.title = "Sandberth (away)"; noticeEnds = 0;
     $("recent-outage").hidden = true;
-    notice("bad", `${program()} has not responded since ${clock(awaySince)}.${$("main").hidden ? "" : " Its last data is shown below."}`);
-  }
-  if (!life) notice("bad", "The operator does not answer, or sixteen dashboards are already open.");
+    notice("bad", `${program()} has not responded since ${awayBeginning()}.`);
+    drawAge();
+  } else notice("bad", "The operator does not answer, or sixteen dashboards are already open.");
   link("bad", life ? "Disconnected, trying again" : "No answer, trying again");
   clearTimeout(retry); retry = setTimeout(connect, RETRY_MS[Math.min(tries++, RETRY_MS.length - 1)]);
 }
-setInterval(() => { if (source && performance.now() - heard > SILENCE_MS) lost(); }, 1000);
+setInterval(() => {
+  if (source && performance.now() - heard > SILENCE_MS) lost();
+  if (away) drawAge();
+}, 1000);
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) { clearTimeout(retry); source?.close(); source = null; link("warn", "Paused"); } else if (!source) connect();
 });

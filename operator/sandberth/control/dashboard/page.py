@@ -120,6 +120,7 @@ class DashboardService:
             flags=state.flags,
             flag_defaults=state.flag_defaults,
             problems=found,
+            further_waits=problems.further_waits(queues.waiting),
             entries=self._decisions(),
             history_interval_seconds=INTERVAL_SECONDS,
         )

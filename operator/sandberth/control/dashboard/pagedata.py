@@ -49,10 +49,11 @@ class ServingProcess:
 
 @dataclass(frozen=True, slots=True)
 class Queues:
-    """How many Sandboxes wait for a worker, and which ones are Pending."""
+    """How many Sandboxes wait for a worker, which ones are Pending, and how many are suspended."""
 
     queued: int = 0
     waiting: Sequence[WaitingGroup] = ()
+    suspended: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +91,7 @@ def snapshot(
     history_interval_seconds: float,
     pools: Iterable[PoolRow] = (),
     problems: Iterable[str] = (),
+    further_waits: Iterable[str] = (),
 ) -> dict[str, Any]:
     """Return a snapshot. Only `stale.names` is truncated, after twenty names."""
     stale = [row.name for row in rows if row.fresh != FreshReason.REPORTED]
@@ -104,11 +106,13 @@ def snapshot(
             "sandboxes": sum(row.sandboxes for row in rows),
             "starting": sum(row.starting for row in rows),
             "waiting": waiting.total(),
+            "suspended": queues.suspended,
             "queued": queues.queued,
             "zombies": sum(row.zombies for row in rows),
         },
         "waiting": dict(waiting.most_common()),
         "problems": list(problems),
+        "furtherWaits": list(further_waits),
         "schedulable": dict(Counter(row.schedulable for row in rows)),
         "stale": {"count": len(stale), "names": stale[:_MAX_STALE_NAMES]},
         "spread": {

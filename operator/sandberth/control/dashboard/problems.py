@@ -1,7 +1,7 @@
 """Chooses the sentences at the top of the dashboard: what is wrong with flags, nodes and pools, and who waits."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from sandberth.control.cache.phases import WaitingGroup
 from sandberth.control.dashboard.pools import PoolRow
@@ -11,6 +11,7 @@ from sandberth.core.wording import counted
 from sandberth.kube.names import FreshReason
 
 _MAX_PER_REASON = 3  # So a common problem cannot hide a rare one.
+_MAX_FURTHER_WAITS_PER_REASON = 50  # Every snapshot carries them, whether or not anybody looks.
 
 
 def flag_problems(warnings: Iterable[str]) -> list[str]:
@@ -52,18 +53,35 @@ def pool_problems(pools: Iterable[PoolRow]) -> list[str]:
 
 
 def waiting_problems(waiting: Iterable[WaitingGroup]) -> list[str]:
+    """Describe the first few groups of each reason, and count the rest."""
+    shown = []
+    for groups in _groups_of_each_reason(waiting):
+        shown += _describe_first(groups, _MAX_PER_REASON)
+    return shown
+
+
+def further_waits(waiting: Iterable[WaitingGroup]) -> list[str]:
+    """Describe the groups that `waiting_problems` only counts. The page shows them after a click."""
+    shown = []
+    for groups in _groups_of_each_reason(waiting):
+        shown += _describe_first(groups[_MAX_PER_REASON:], _MAX_FURTHER_WAITS_PER_REASON)
+    return shown
+
+
+def _groups_of_each_reason(waiting: Iterable[WaitingGroup]) -> list[list[WaitingGroup]]:
     by_reason: dict[str, list[WaitingGroup]] = defaultdict(list)
     for group in sorted(waiting, key=lambda group: group.sandboxes, reverse=True):
         by_reason[group.reason].append(group)
-    shown = []
-    for reason, groups in sorted(by_reason.items()):
-        ordered = _each_cause_first(groups)
-        shown += [group.describe() for group in ordered[:_MAX_PER_REASON]]
-        if rest := ordered[_MAX_PER_REASON:]:
-            sandboxes = counted(sum(group.sandboxes for group in rest), "more Sandbox", "more Sandboxes")
-            namespaces = counted(len({group.namespace for group in rest}), "namespace")
-            shown.append(f"{reason} also applies to {sandboxes} in {namespaces}")
-    return shown
+    return [_each_cause_first(by_reason[reason]) for reason in sorted(by_reason)]
+
+
+def _describe_first(groups: Sequence[WaitingGroup], count: int) -> list[str]:
+    sentences = [group.describe() for group in groups[:count]]
+    if rest := groups[count:]:
+        sandboxes = counted(sum(group.sandboxes for group in rest), "more Sandbox", "more Sandboxes")
+        namespaces = counted(len({group.namespace for group in rest}), "namespace")
+        sentences.append(f"{rest[0].reason} also applies to {sandboxes} in {namespaces}")
+    return sentences
 
 
 def _each_cause_first(groups: Iterable[WaitingGroup]) -> list[WaitingGroup]:

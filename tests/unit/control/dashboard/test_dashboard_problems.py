@@ -232,6 +232,25 @@ async def test_sandboxes_of_a_deleted_node_are_mentioned_until_they_have_moved()
 
 
 @in_virtual_time
+async def test_fourth_cause_of_one_reason_is_named_behind_the_first_three():
+    async with dashboard() as (cluster, snapshot):
+        cluster.add_other_pod("a", memory="15Gi")
+        await asyncio.sleep(1)
+        too_large = {"cpu": a_spec(cpu="900"), "memory": a_spec(memory="900Gi"), "for-now": a_spec(memory="8Gi")}
+        for name, spec in too_large.items():
+            cluster.submit("team", f"{name}-1", spec)
+            cluster.submit("team", f"{name}-2", spec)
+        cluster.submit("team", "typo", a_spec() | {"placement": {"nodeSelector": {"dsik": "ssd"}}})
+
+        await asyncio.sleep(5)
+
+        shown = snapshot()
+        assert shown["problems"][3:] == ["NoEligibleNode also applies to 1 more Sandbox in 1 namespace"]
+        (hidden,) = shown["furtherWaits"]
+        assert "typo: 0 of 1 nodes are eligible: 1 NodeSelector" in hidden
+
+
+@in_virtual_time
 async def test_failing_pool_is_a_problem_and_healthy_ones_are_none():
     with slower_polls():
         async with dashboard() as (cluster, snapshot):

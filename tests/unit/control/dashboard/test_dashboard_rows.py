@@ -44,7 +44,7 @@ def a_snapshot(fleet: Fleet, decisions: DecisionLog | None = None) -> dict[str, 
     rows = Rows().build(fleet, overcommit_percent=400, now_s=NOW_S)
     return snapshot(
         PROCESS,
-        queues=Queues(queued=2, waiting=[WaitingGroup("QuotaExceeded", "team", 3, 5.0)]),
+        queues=Queues(queued=2, waiting=[WaitingGroup("QuotaExceeded", "team", 3, 5.0)], suspended=4),
         rows=rows,
         spread=cpu_spread(fleet.nodes.values(), Flags().parameters),
         history=ImbalanceHistory().values(),
@@ -216,6 +216,14 @@ def test_dashboard_snapshot_counts_unschedulable_nodes_and_names_stale_ones() ->
 
     assert document["schedulable"] == {"Schedulable": 1, "Cordoned": 1, "NoReport": 1}
     assert document["stale"] == {"count": 1, "names": ["c"]}
-    assert document["totals"] == {"nodes": 3, "sandboxes": 0, "starting": 0, "waiting": 3, "queued": 2, "zombies": 0}
+    assert document["totals"] == {
+        "nodes": 3,
+        "sandboxes": 0,
+        "starting": 0,
+        "waiting": 3,
+        "suspended": 4,
+        "queued": 2,
+        "zombies": 0,
+    }
     assert document["process"]["role"] == "leading"
     assert [flag["value"] for flag in document["flags"]] == [flag["default"] for flag in document["flags"]]

@@ -5,7 +5,7 @@ import pytest
 
 from sandberth.control.cache.cachedsandbox import cached_sandbox
 from sandberth.control.cache.phases import WaitingGroup, quote_of
-from sandberth.control.dashboard.problems import waiting_problems
+from sandberth.control.dashboard.problems import further_waits, waiting_problems
 from sandberth.control.sandboxes.waiting.waitlog import WaitLog
 from tests.support.virtualcluster import a_spec, now_s, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
@@ -75,6 +75,16 @@ def test_dashboard_shows_a_rare_cause_beside_a_common_one_of_the_same_reason():
     typo = a_group("NoEligibleNode", "3 NodeSelector")
 
     assert typo.describe() in waiting_problems([*full, typo])
+
+
+def test_dashboard_bounds_the_further_waits_and_lists_new_causes_first():
+    full = [a_group("NoEligibleNode", "3 InsufficientCPU", namespace=f"team-{number}") for number in range(60)]
+    rare = [a_group("NoEligibleNode", f"3 {cause}") for cause in ("Cordoned", "Tainted", "NodeSelector")]
+
+    shown = further_waits([*full, *rare])
+
+    assert shown[0] == rare[2].describe()
+    assert shown[50:] == ["NoEligibleNode also applies to 10 more Sandboxes in 10 namespaces"]
 
 
 def test_log_names_a_bounded_number_of_causes_for_one_namespace_and_reason(caplog):
