@@ -12,6 +12,7 @@ from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.kube.names import PlacedReason
 from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import Decision
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +107,7 @@ class Wait:
     retry_seconds: float = 10.0
     requirements: Requirements | None = None
     choice: NodeChoice | None = None
+    copied_record: Decision | None = None  # Stands in for a choice, if the message is that of an equal Sandbox.
     pod_to_mark: PodFacts | None = None  # It is marked as unschedulable, so that an autoscaler adds a node.
 
 

@@ -1,7 +1,8 @@
-"""Tests that the dashboard, the log, `doctor` and `explain` do not pass off an old reason to wait as current."""
+"""Tests that statuses, the dashboard, the log, `doctor` and `explain` do not pass off an old cause as current."""
 
 import asyncio
 import logging
+from unittest import mock
 
 import pytest
 
@@ -11,7 +12,7 @@ from sandberth.control.dashboard.problems import waiting_problems
 from sandberth.control.sandboxes.waiting.waitlog import WaitLog
 from sandberth.control.telemetry.causes import cause_of
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.paths import node_path
+from sandberth.kube.api.paths import node_path, sandbox_path
 from sandberth.kube.resources.objects import utc
 from tests.support.doctor import an_installation
 from tests.support.virtualcluster import a_spec, now_s, virtual_cluster
@@ -52,6 +53,16 @@ def add_label(cluster, name):
     node = cluster.api.objects[node_path(name)]
     node["metadata"]["labels"]["disk"] = "ssd"
     cluster.api.store(node_path(name), node)
+
+
+def status_of(cluster, namespace, name):
+    return cluster.api.objects[sandbox_path(namespace, name)]["status"]
+
+
+def renew(cluster, namespace, name):
+    """Change a Sandbox's generation, as keep-alive does."""
+    cluster.api.objects[sandbox_path(namespace, name)]["metadata"]["generation"] += 1
+    cluster.touch(namespace, name)
 
 
 async def wait_for_first_quota(cluster):
@@ -132,6 +143,31 @@ async def test_namespace_whose_sandboxes_were_not_checked_again_gets_the_newer_c
         second, first = doctor(cluster)
         assert "this may be outdated" in second
         assert "outdated" not in first
+
+
+@pytest.mark.parametrize("namespace", ["first", "second"])
+@in_virtual_time
+async def test_sandbox_behind_an_equal_one_gets_the_newer_cause_with_its_renewal_and_no_other_write(namespace):
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.add_other_pod("a", memory="15Gi")
+        await asyncio.sleep(1)
+        submit(cluster, 2, SELECTIVE, "first")
+        submit(cluster, 2, SELECTIVE, "second")
+        await asyncio.sleep(LONG_WAIT_SECONDS)
+        add_label(cluster, "a")
+        await asyncio.sleep(15)
+        writes = cluster.api.put_sandbox_status = mock.AsyncMock(side_effect=cluster.api.put_sandbox_status)
+
+        cluster.touch(namespace, "box-0")
+        await asyncio.sleep(15)
+        assert writes.call_count == 0
+        renew(cluster, namespace, "box-0")
+        await asyncio.sleep(15)
+
+        assert writes.call_count == 1
+        assert "1 InsufficientMemory" in cluster.message_of(namespace, "box-0")
+        assert status_of(cluster, namespace, "box-0")["placement"]["rejected"] == {"InsufficientMemory": 1}
 
 
 @VIEWS
