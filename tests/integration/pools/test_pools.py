@@ -119,7 +119,7 @@ def test_outdated_warm_pods_stay_claimable_until_their_replacements_are_ready(sa
     assert [pod["spec"]["containers"][0]["image"] for pod in pool.full().pods().values()] == ["alpine"] * 5
 
 
-def test_claims_during_a_renewal_get_current_pods_and_each_retires_an_old_one(sandboxes, objects, namespace):
+def test_claims_after_a_template_change_get_current_pods_and_each_retires_an_old_one(sandboxes, objects, namespace):
     metadata = {"annotations": simulate(pending="true")}
     pool = Pool(objects, namespace, metadata=metadata, ready=3)
 
@@ -131,12 +131,13 @@ def test_claims_during_a_renewal_get_current_pods_and_each_retires_an_old_one(sa
 
     for _ in range(3):
         start_next_pod()
-    pool.full().patch(template={"metadata": {"annotations": {names.RESTARTED_ANNOTATION: "now"}}})
+    edited = metadata | {"labels": {"release": "2"}}
+    pool.full().patch(template={"metadata": edited})
 
     for name, outdated in (("first", 2), ("second", 1), ("third", 0)):
         current = start_next_pod()
         pool.shows(ready=outdated + 1, outdated=outdated)
-        sandboxes.apply(name, metadata=metadata)
+        sandboxes.apply(name, metadata=edited)
         assert settled_pod(sandboxes, name)["metadata"]["name"] == current
         pool.shows(ready=outdated, outdated=outdated)
 
