@@ -9,8 +9,10 @@ from unittest import mock
 
 import pytest
 
+from sandberth.control.nodes.rounds import Round
+from sandberth.control.sandboxes.status.mergepatch import patched
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.paths import capacity_path, pod_path
+from sandberth.kube.api.paths import capacity_path, node_path, pod_path
 from tests.support.seeds import FIRST_SEED
 from tests.support.virtualcluster import REPORT_SECONDS, a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
@@ -124,6 +126,36 @@ async def test_busy_cluster_shows_at_once_that_a_node_is_full_has_room_again_or_
         busy.add_pod(WATCHED, "16Gi")
         await busy.churn(1)
         assert "Full" in busy.reasons()
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        pytest.param(
+            {"status": {"conditions": [{"type": "Ready", "status": "False"}]}}, "NodeNotReady", id="condition"
+        ),
+        pytest.param({"spec": {"taints": [{"key": "dedicated", "effect": "NoSchedule"}]}}, "Tainted", id="taint"),
+        pytest.param({"status": {"allocatable": {"memory": "4Gi"}}}, "Full", id="allocatable"),
+        pytest.param({"spec": {"unschedulable": True}}, "Cordoned", id="cordon"),
+    ],
+)
+@in_virtual_time
+async def test_node_update_reaches_its_nodecapacity_at_once_without_a_poll_or_a_report(change, reason, monkeypatch):
+    monkeypatch.setattr(Round, "take_due", lambda *_: [])
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.add_other_pod("a", memory="4Gi")
+        cluster.run_node_controller()
+        await asyncio.sleep(5)
+        cluster.reporters["a"].cancel()
+        original = cluster.api.objects[node_path("a")]
+
+        for node, expected in ((patched(original, change), reason), (original, "Schedulable")):
+            cluster.api.store(node_path("a"), node)
+            await asyncio.sleep(1)
+
+            conditions = cluster.api.objects[capacity_path("a")]["status"]["conditions"]
+            assert {each["type"]: each["reason"] for each in conditions}["Schedulable"] == expected
 
 
 @in_virtual_time
