@@ -1,6 +1,8 @@
 import io
 import sys
 
+import pytest
+
 from sandberth.lab.cluster.progress import Progress
 
 
@@ -26,3 +28,16 @@ def test_step_on_a_terminal_that_cannot_draw_bars_is_announced_by_a_line(monkeyp
 
     with Progress(terminal).step("building"):
         assert terminal.getvalue() == "building ...\n"
+
+
+@pytest.mark.parametrize("variable", ["FORCE_COLOR", "TTY_COMPATIBLE"])
+@pytest.mark.parametrize(("stream_class", "has_bar"), [(io.StringIO, False), (Terminal, True)])
+def test_step_draws_a_bar_only_on_a_terminal_even_if_colour_is_forced(monkeypatch, variable, stream_class, has_bar):
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv(variable, "1")
+    stream = stream_class()
+
+    with Progress(stream).step("building"):
+        pass
+
+    assert ("\x1b" in stream.getvalue()) == has_bar
