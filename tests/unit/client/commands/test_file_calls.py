@@ -115,6 +115,42 @@ async def test_download_of_an_unreadable_file_gives_the_reason_and_not_its_empty
         await sandbox.files.download("results/log")
 
 
+@pytest.fixture
+def failing_tar(intercept):
+    intercept("tar", "real \"$@\"; echo 'tar: ./secret: Permission denied' >&2; exit 2")
+
+
+@pytest.mark.usefixtures("failing_tar")
+async def test_download_that_fails_at_its_end_keeps_inner_links_and_the_attributes_of_folders(sandbox, results):
+    (results / "lib").mkdir(mode=0o755)
+    (results / "lib/inside").symlink_to("../log")
+    (results / "absolute").symlink_to("/etc/passwd")
+    os.utime(results / "lib", (1000, 1000))
+
+    with pytest.raises(PermissionDenied):
+        await sandbox.files.download("results", "copy")
+
+    assert Path("copy/lib/inside").readlink() == Path("../log")
+    assert not Path("copy/absolute").is_symlink()
+    assert Path("copy").stat().st_mode == results.stat().st_mode
+    assert Path("copy/lib").stat().st_mode == (results / "lib").stat().st_mode
+    assert Path("copy/lib").stat().st_mtime == 1000
+
+
+@pytest.mark.usefixtures("failing_tar")
+async def test_download_that_fails_at_its_end_replaces_no_file_or_link(sandbox, results):
+    for name in ("was-file", "was-link"):
+        (results / name).symlink_to("log")
+    Path("log").write_bytes(b"old log")
+    Path("was-file").write_bytes(b"old")
+    Path("was-link").symlink_to("was-file")
+
+    with pytest.raises(PermissionDenied):
+        await sandbox.files.download("results/.")
+
+    assert contents(".") == {"log": b"old log", "was-file": b"old", "was-link": b"old", "new\nline": CONTENT}
+
+
 async def test_download_leaves_out_links_that_lead_out_and_warns_once(sandbox, results, caplog):
     links = {"absolute": "/etc/passwd", "up": "../key", "self": ".", "detour": "self/../key", "inside": "log"}
     for name, text in links.items():

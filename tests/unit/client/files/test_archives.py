@@ -107,6 +107,18 @@ def test_unpacking_an_invalid_tar_archive_fails_and_keeps_the_existing_destinati
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
 
 
+def test_archive_that_is_cut_off_leaves_the_links_that_have_arrived_in_private_folders(tmp_path):
+    content = archive((FOLDER, ".", ""), (LINK, "./inside", "a"), (LINK, "./outside", "../a"), (FILE, "./a", ""))
+    unpacker = Unpacker(tmp_path / "copy")
+
+    with pytest.raises(FileError):
+        unpacker.extract(io.BytesIO(content[:-1200]))
+    unpacker.discard()
+
+    assert [path.name for path in (tmp_path / "copy").iterdir()] == ["inside"]
+    assert (tmp_path / "copy").stat().st_mode & 0o777 == 0o700
+
+
 def test_hard_link_to_a_symlink_is_judged_in_its_own_folder(tmp_path):
     entries = [
         (FOLDER, ".", ""),
