@@ -1,13 +1,14 @@
 """Tests that a short outage or flow control fails no request, however many others are queued."""
 
 import asyncio
+from collections import Counter
 
 import pytest
 
 from sandberth import ApiError
 from sandberth.client.tasks import cancel
 from tests.support.virtualtime import in_virtual_time
-from tests.unit.client.virtual_plane import VirtualPlane, refusal
+from tests.unit.client.virtual_plane import VirtualPlane, now, refusal
 
 FIELDS = {"image": "i", "cpu": 1, "memory": "1Gi"}
 
@@ -46,6 +47,47 @@ async def test_no_create_of_a_long_queue_fails_if_flow_control_serves_few_at_a_t
     plane.faults["create"] = [flow_control] * 20_000
     async with plane.client() as client:
         assert len(await create_many(client, 400)) == 400
+
+
+@in_virtual_time
+async def test_create_that_is_throttled_until_its_timeout_fails_no_other_of_a_long_queue(monkeypatch):
+    plane = VirtualPlane(monkeypatch, seconds=1)
+    post = plane.post
+    tries = Counter()
+
+    async def post_under_flow_control(path, body, params):
+        name = body["metadata"]["name"]
+        tries[name] += 1
+        if name == "s0" or tries[name] == 1:
+            raise refusal(429, "TooManyRequests", retryAfterSeconds=1)
+        return await post(path, body, params)
+
+    plane.post = post_under_flow_control
+    async with plane.client() as client:
+        creates = (client.create(name=f"s{number}", **FIELDS) for number in range(1000))
+        await asyncio.gather(*creates, return_exceptions=True)
+
+    assert len(plane.sandboxes) == 999
+
+
+@pytest.mark.parametrize("retry_after_seconds", [1, 4], ids=["retries keep their slots", "retries go ahead"])
+@in_virtual_time
+async def test_commands_do_not_wait_for_throttled_creates(monkeypatch, retry_after_seconds):
+    plane = VirtualPlane(monkeypatch)
+    throttle = raising(refusal(429, "TooManyRequests", retryAfterSeconds=retry_after_seconds))
+    durations = []
+    async with plane.client() as client:
+        sandbox = await client.create(**FIELDS)
+        plane.faults["create"] = ([throttle] * 19 + [lambda: asyncio.sleep(0)]) * 100
+        burst = asyncio.gather(*(client.create(**FIELDS) for _ in range(200)), return_exceptions=True)
+
+        while not burst.done():
+            began = now()
+            await sandbox.exec(["true"])
+            durations.append(now() - began)
+            await asyncio.sleep(1)
+
+    assert max(durations) < 0.5
 
 
 @pytest.mark.parametrize(
