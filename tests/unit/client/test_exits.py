@@ -4,8 +4,7 @@ import pytest
 
 from sandberth.client import SandboxFailed, endings
 from sandberth.client.exits import Exit, exit_of
-from sandberth.client.exitwaiting import wait_for_exit
-from tests.support.ended_pods import an_ended_pod, locator_of
+from tests.support.ended_pods import an_ended_pod, wait_for_exit_of
 
 RESTART_ON_42 = {"restartPolicyRules": [{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]}
 MADE_UP_EXITS = [(255, "Unknown"), (137, "ContainerStatusUnknown")]
@@ -35,26 +34,26 @@ def test_exit_counts_only_if_the_kubelet_does_not_restart_the_container(policy, 
 @pytest.mark.parametrize("phase", ["Running", "Failed"])
 @pytest.mark.parametrize(("code", "reason"), MADE_UP_EXITS)
 async def test_wait_exit_reports_a_lost_pod_if_the_node_made_up_the_exit_code(code, reason, phase):
-    locator = locator_of(an_ended_pod(code, reason, phase))
+    pod = an_ended_pod(code, reason, phase)
 
     with pytest.raises(SandboxFailed, match="its Pod was lost") as raised:
-        await wait_for_exit(locator, "main")
+        await wait_for_exit_of(pod)
 
     assert raised.value.reason == "PodLost"
 
 
 @pytest.mark.parametrize("code", [255, 137])
 async def test_wait_exit_returns_the_same_code_if_it_is_the_programs_own(code):
-    locator = locator_of(an_ended_pod(code, "Error"))
+    pod = an_ended_pod(code, "Error")
 
-    assert await wait_for_exit(locator, "main") == Exit(code, "Error", "")
+    assert await wait_for_exit_of(pod) == Exit(code, "Error", "")
 
 
 async def test_wait_exit_raises_after_exit_code_0_if_the_operator_has_found_the_pod_lost():
     pod = an_ended_pod(0, "Completed", "Succeeded") | {"metadata": {"uid": "pod"}}
 
     with pytest.raises(SandboxFailed):
-        await wait_for_exit(locator_of(pod), "main")
+        await wait_for_exit_of(pod)
 
 
 @pytest.mark.parametrize(("code", "reason"), MADE_UP_EXITS)

@@ -9,8 +9,7 @@ import pytest
 
 from sandberth.cli.sandboxes.shell import following, streams
 from sandberth.client import AsyncProcess, Exit, SandberthError, SandboxFailed
-from sandberth.client.exitwaiting import wait_for_exit
-from tests.support.ended_pods import an_ended_pod, locator_of
+from tests.support.ended_pods import an_ended_pod, wait_for_exit_of
 
 MODES = pytest.mark.parametrize(("stdin", "tty"), [(False, False), (True, False), (False, True), (True, True)])
 
@@ -27,7 +26,7 @@ def a_sandbox_that_ends(code, reason, *, has_gap=False):
         yield b""
 
     process = MagicMock(AsyncProcess, is_over=False)
-    wait_exit = partial(wait_for_exit, locator_of(an_ended_pod(code, reason)), "main")
+    wait_exit = partial(wait_for_exit_of, an_ended_pod(code, reason))
     return SimpleNamespace(attach=lambda **_: nullcontext(process), log_bytes=log_bytes, wait_exit=wait_exit)
 
 
