@@ -14,6 +14,8 @@
       "run-as" $values.runAs
       "network" $values.network
       "blocked-ranges" (join "," (default list $values.blockedRanges))
+      "network-check-image" $values.networkCheckImage
+      "network-check-pull-policy" $values.networkCheckPullPolicy
       "log-format" $values.logFormat
       "dashboard-port" $values.dashboardPort }}
 {{- if ne .Release.Namespace "sandberth-system" }}{{- $_ := set $options "namespace" .Release.Namespace }}{{- end }}

@@ -56,6 +56,7 @@ class Controllers:
         self.is_active = True
         self.state.ledger.rebuild_optimistic_sums()
         self.state.stores.mark_sandboxes_unverified()
+        self.state.networks.begin_leading(self.state.stores.pods)
         controllers: list[Controller] = [self.sandboxes, self.pools, *others]
         tasks = []
         for controller in controllers:

@@ -9,6 +9,7 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from sandberth.kube import names
+from sandberth.kube.resources.network import policy_specs
 from tests.integration.conftest import ROOT
 from tests.integration.support.applying import a_template_spec, an_image_spec, refusal, refusal_of
 from tests.integration.support.faulty import faulty_operator
@@ -275,7 +276,22 @@ def test_operator_may_write_only_its_own_network_policies_and_only_for_closed_po
     assert refusal_for(ISOLATED, podSelector=closed) == ""
     assert "may write only" in refusal_for("other", podSelector=closed)
     assert "may select only" in refusal_for(ISOLATED, podSelector={})
-    assert "may select only" in refusal_for(ISOLATED, podSelector=closed, egress=[{}])
+    [to_check] = policy_specs((4,), check_namespace=names.NAMESPACE)[ISOLATED]["egress"]
+    [to_other_namespace] = policy_specs((4,), check_namespace="other")[ISOLATED]["egress"]
+    assert refusal_for(ISOLATED, podSelector=closed, egress=[to_check]) == ""
+    for rule in (
+        {},
+        {"to": to_check["to"]},
+        {"ports": to_check["ports"]},
+        to_check | {"ports": [{"port": 8080}]},
+        to_check | {"ports": [{"port": 8478, "endPort": 9000}]},
+        to_check | {"ports": [{"port": 8478, "protocol": "UDP"}]},
+        to_check | {"to": [{"ipBlock": {"cidr": "0.0.0.0/0"}}]},
+        to_other_namespace,
+    ):
+        assert "may allow only the operator's port" in refusal_for(
+            ISOLATED, podSelector=closed, egress=[to_check, rule]
+        )
     assert "may select only" in refusal_for(INTERNET, podSelector=closed, egress=[{}])
     assert "forbidden" in refusal(lambda: as_operator.list("NetworkPolicy", namespace))
     assert "forbidden" in refusal(lambda: as_operator.delete("NetworkPolicy", ISOLATED, namespace))

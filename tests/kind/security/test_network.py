@@ -280,22 +280,36 @@ def test_sandberth_doctor_detects_whether_network_isolation_works(cluster, names
 
 @pytest.mark.alone
 @pytest.mark.timeout(240)
-def test_closed_sandbox_fails_before_its_program_runs_if_the_plugin_ignores_policies(cluster, client):
+def test_closed_sandbox_fails_before_its_program_runs_if_policies_are_ignored_even_while_the_operator_is_silent(
+    cluster, client
+):
     if is_official(cluster.kind.status()["image"]):
         pytest.skip("this rule does not bypass kindnet")
-    bypass = ("FORWARD", "--table", "mangle", "--jump", "ACCEPT", "--wait")
+    near, cut_off = cluster.workers
+    service = cluster.read(f"/api/v1/namespaces/{names.NAMESPACE}/services/{names.NETWORK_CHECK}")
 
     with ExitStack() as rules:
+
+        def insert(node, *rule):
+            cluster.on_node(node, "iptables", "--wait", "--insert", *rule)
+            rules.callback(cluster.on_node, node, "iptables", "--wait", "--delete", *rule)
+
         # The operator's node would enforce the Sandbox's policy too.
         for node in (cluster.control_plane, *cluster.workers):
-            cluster.on_node(node, "iptables", "--insert", *bypass)
-            rules.callback(cluster.on_node, node, "iptables", "--delete", *bypass)
-        closed = client.create(network="Isolated", **SERVING).wait("finished", timeout=150)
+            insert(node, "FORWARD", "--table", "mangle", "--jump", "ACCEPT")
+        insert(
+            cut_off, "PREROUTING", "--table", "mangle", "--destination", service["spec"]["clusterIP"], "--jump", "DROP"
+        )
+        both = [client.create(network="Isolated", **on(node), **SERVING) for node in (near, cut_off)]
+        for sandbox in both:
+            sandbox.wait("finished", timeout=150)
 
-    assert (closed.phase, closed.status.started_at) == ("Failed", None)
-    message = closed.status.condition("Finished").message
-    assert "ignores NetworkPolicies" in message
-    assert "--trust-network-policies" in message
+    assert [(each.phase, each.status.started_at) for each in both] == [("Failed", None)] * 2
+    when_open, when_silent = (each.status.condition("Finished").message for each in both)
+    assert "ignores NetworkPolicies" in when_open
+    assert "--trust-network-policies" in when_open
+    assert "no answer" in when_silent
+    assert "ports 8477 and 8478" in when_silent
 
 
 def connects_at_once(client, network):

@@ -10,6 +10,7 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.paths import pod_path
+from sandberth.kube.podbuilding.networkcheck import NetworkCheck
 from tests.support.scripted_server import ScriptedServer, scripted_server, status
 
 POD = {"metadata": {"namespace": "team", "name": "box"}}
@@ -99,3 +100,15 @@ async def test_only_429_or_503_on_a_pod_create_halves_the_create_concurrency_lim
 
     assert api.creates.limit == workers * share
     assert api.deletes.limit == api.deletes.max_limit
+
+
+@pytest.mark.parametrize("send", [Api.create_pod, Api.dry_run_pod])
+async def test_refusal_of_an_image_names_that_of_the_network_check(server, api, send):
+    spec = {"containers": [{}]}
+    NetworkCheck("tools.example/sandberth:1", ("10.96.0.7",)).add_to(spec)
+    server.answer(status(403, "Forbidden", "denied request: images must come from team.example"), status=403)
+
+    with pytest.raises(ApiError, match=r"team\.example; .*network check.*tools\.example/sandberth:1") as raised:
+        await send(api, POD | {"spec": spec})
+
+    assert raised.value.reason == "Forbidden"

@@ -1,23 +1,34 @@
 """Reads the network check's status. The check is no part of the Sandbox, so its run and its success do not count."""
 
+from collections.abc import Iterable
+from typing import Final
+
 from msgspec.structs import replace
 
 from sandberth.kube import names
 from sandberth.kube.resources.podmodel import ContainerState, ContainerStatus, Terminated, Waiting
-from sandberth.kube.resources.pods import (
-    INIT_CONTAINER_ERROR,
-    NETWORK_CHECK_FAILED,
-    NETWORK_CHECK_LACKS_IMAGE,
-    UNSEEN_EXITS,
-)
+from sandberth.kube.resources.pods import INIT_CONTAINER_ERROR, PULL_FAILURES, UNSEEN_EXITS
 
+NETWORK_CHECK_FAILED: Final = "the network check failed"
+NO_ANSWER_EXIT_CODE: Final = 75  # See `kube/networkprobe.py`.
+_LACKS_IMAGE = "the network check needs the operator's image"
 _HOW_TO_SKIP = "the operator's --trust-network-policies turns the check off"
-_PULL_FAILURES = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull"})
+_IMAGE_FAILURES = PULL_FAILURES | {"ImageInspectError"}
 
 
 def with_check_explained(init: list[ContainerStatus]) -> list[ContainerStatus]:
     """Return a Pod's init containers without a check that has passed, and with the cause if it fails."""
     return [_explained(each) if each.name == names.NETWORK_CHECK else each for each in init if not _has_passed(each)]
+
+
+def is_unanswered(init: Iterable[ContainerStatus]) -> bool:
+    """Return whether the check's latest run that has ended got no answer from the operator's Pods."""
+    for container in init:
+        if container.name == names.NETWORK_CHECK:
+            states = (container.state, container.last_state)
+            exit_codes = [state.terminated.exit_code for state in states if state and state.terminated]
+            return exit_codes[:1] == [NO_ANSWER_EXIT_CODE]
+    return False
 
 
 def _has_passed(container: ContainerStatus) -> bool:
@@ -34,8 +45,8 @@ def _explained(check: ContainerStatus) -> ContainerStatus:
         state = ContainerState(waiting=Waiting(INIT_CONTAINER_ERROR, _failure_message(last_exit)))
     elif state.terminated is not None and _is_failure(state.terminated):
         state = ContainerState(terminated=replace(state.terminated, message=_failure_message(state.terminated)))
-    elif state.waiting is not None and state.waiting.reason in _PULL_FAILURES:
-        message = f"{state.waiting.message}; {NETWORK_CHECK_LACKS_IMAGE}, and {_HOW_TO_SKIP}"
+    elif state.waiting is not None and state.waiting.reason in _IMAGE_FAILURES:
+        message = f"{state.waiting.message}; {_LACKS_IMAGE}, and {_HOW_TO_SKIP}"
         state = ContainerState(waiting=Waiting(state.waiting.reason, message))
     return replace(check, state=state, restart_count=0)
 

@@ -10,6 +10,7 @@ from sandberth.control.settings import Settings
 from sandberth.kube import names, networkprobe
 from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.podbuilding.networkcheck import NetworkCheck
+from sandberth.kube.resources.checkstatus import NO_ANSWER_EXIT_CODE
 from sandberth.kube.resources.network import NamespaceFacts, build_policy, decode_policy
 from tests.property import kubelet
 from tests.support.virtualcluster import a_spec, slower_polls, virtual_cluster
@@ -18,6 +19,7 @@ from tests.support.virtualtime import in_virtual_time
 CHECK = NetworkCheck("sandberth:1", ("10.96.0.7",))
 CLOSED = a_spec() | {"network": "Isolated"}
 STILL_OPEN = {"terminated": {"exitCode": 1, "reason": "Error", "message": "still open\n"}}
+NO_ANSWER = {"terminated": {"exitCode": NO_ANSWER_EXIT_CODE, "reason": "Error", "message": "no answer\n"}}
 
 
 @pytest.fixture(autouse=True)
@@ -26,15 +28,21 @@ def _slower_polls():
         yield
 
 
-def set_up(cluster, nodes, *, ignoring="", check=CHECK, failure=STILL_OPEN):
-    """Add nodes, and do what the network controller would. On those in `ignoring`, a check ends in `failure`."""
-    networks = cluster.leader.state.networks
+def prepare(replica, check=CHECK):
+    """Do what the network controller would."""
+    networks = replica.state.networks
     networks.why_unreadable = lambda: ""
     networks.namespaces.observe(NamespaceFacts("uid", "team", 1, names.Network.OPEN, None, is_terminating=False))
     policy = build_policy("team", names.ISOLATED_POLICY, networks.specs[names.ISOLATED_POLICY])
     policy["metadata"] |= {"uid": "policy", "resourceVersion": "1"}
     networks.policies[names.ISOLATED_POLICY].observe(decode_policy(msgspec.json.encode(policy)))
     networks.check = check
+    return replica
+
+
+def set_up(cluster, nodes, *, ignoring="", check=CHECK, failure=STILL_OPEN):
+    """Add nodes. On those in `ignoring`, a check ends in `failure`."""
+    prepare(cluster.leader, check)
     api = cluster.api
     start = api._start
 
@@ -104,19 +112,68 @@ async def test_closed_sandboxes_fail_with_the_cause_if_no_policy_is_enforced_and
 
 
 @pytest.mark.parametrize("recovery", ["Never", "Recreate"])
+@pytest.mark.parametrize("failure", [STILL_OPEN, NO_ANSWER, {"waiting": {"reason": "ErrImagePull"}}])
 @in_virtual_time
-async def test_sandboxes_leave_a_node_that_ignores_policies_without_closing_it_to_open_ones(recovery):
+async def test_sandboxes_leave_a_node_on_which_the_check_fails_and_later_ones_avoid_it(recovery, failure):
     async with virtual_cluster() as cluster:
-        set_up(cluster, "ab", ignoring="b")
+        set_up(cluster, "ab", ignoring="b", failure=failure)
 
         for number in range(8):
             cluster.submit("team", f"box-{number}", CLOSED | {"recovery": recovery})
         await asyncio.sleep(10)
         cluster.submit("team", "later", CLOSED | {"placement": {"nodeSelector": {"name": "a"}}})
-        await asyncio.sleep(20)
+        await asyncio.sleep(17)
+        pods_before = cluster.api.pods_created
+        for number in range(4):
+            cluster.submit("team", f"last-{number}", CLOSED)
+        await asyncio.sleep(3)
 
-        assert len(cluster.running()) == len(cluster.pods_on("a")) == 9
-        assert not cluster.leader.state.fleet.starts.failing()
+        assert len(cluster.running()) == len(cluster.pods_on("a")) == 13
+        assert cluster.api.pods_created == pods_before + 4
+        assert cluster.leader.state.fleet.by_name("b").health.is_failing
+
+
+async def start_during_outage(cluster, nodes, ignoring, failure, *, spec=CLOSED):
+    """Let the checks of eight Sandboxes begin, and return a new replica, which sees them fail."""
+    set_up(cluster, nodes, ignoring=ignoring, failure=failure)
+    for number in range(8):
+        cluster.submit("team", f"box-{number}", spec | {"recovery": "Never"})
+    await asyncio.sleep(10)
+    cluster.stop()
+    return prepare(cluster.new_replica())
+
+
+@pytest.mark.parametrize("nodes", ["a", "ab"])
+@pytest.mark.parametrize("standby_seconds", [0, 30])
+@pytest.mark.parametrize("restart_policy", ["Never", "OnFailure"])
+@in_virtual_time
+async def test_check_that_got_no_answer_before_this_leader_costs_neither_a_try_nor_a_node(
+    nodes, standby_seconds, restart_policy
+):
+    async with virtual_cluster() as cluster:
+        ignoring = set(nodes)
+        spec = a_spec(priority="low") | {"network": "Isolated"}
+        spec["podTemplate"]["spec"]["restartPolicy"] = restart_policy
+        replica = await start_during_outage(cluster, nodes, ignoring, NO_ANSWER, spec=spec)
+        ignoring.clear()
+
+        await asyncio.sleep(standby_seconds)
+        await cluster.hand_over_to(replica)
+        await asyncio.sleep(15)
+
+        assert len(cluster.running()) == 8
+        assert not replica.state.fleet.starts.failing()
+
+
+@pytest.mark.parametrize(("failure", "pods_each"), [(NO_ANSWER, 2), (STILL_OPEN, 1)])
+@in_virtual_time
+async def test_new_leader_excuses_only_one_check_and_only_if_it_got_no_answer(failure, pods_each):
+    async with virtual_cluster() as cluster:
+        await cluster.hand_over_to(await start_during_outage(cluster, "a", "a", failure))
+        await asyncio.sleep(120)
+
+        assert {status_of(cluster, f"box-{number}")["phase"] for number in range(8)} == {"Failed"}
+        assert cluster.api.pods_created == 8 * pods_each
 
 
 @pytest.mark.parametrize(
@@ -127,7 +184,7 @@ async def test_sandboxes_leave_a_node_that_ignores_policies_without_closing_it_t
     ],
 )
 @in_virtual_time
-async def test_check_that_cannot_run_is_explained_and_closes_no_node(failure, advice):
+async def test_check_that_can_run_nowhere_is_explained_and_closes_no_node(failure, advice):
     async with virtual_cluster() as cluster:
         set_up(cluster, "ab", ignoring="ab", failure=failure)
         for number in range(8):

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
+from sandberth.cli.doctor.checks.checkports import check_ports
 from sandberth.cli.doctor.checks.finding import Finding, some, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, image_of
 from sandberth.cli.doctor.checks.network import CHECK
@@ -31,6 +32,7 @@ def check_closed_starts(installation: Installation, pods: LivePods | Unread) -> 
         yield from _check_addresses(pod_spec, nodes, pods.everywhere)
     if names.ISOLATED_POLICY in policy_names and not _trusts_policies(pod_spec):
         yield from _check_image(operator, pods)
+        yield from check_ports(installation, operator, policies)
 
 
 def _check_addresses(operator_spec: Object, nodes: Sequence[Object], pods: Sequence[PodFacts]) -> Iterator[Finding]:
@@ -49,15 +51,19 @@ def _check_addresses(operator_spec: Object, nodes: Sequence[Object], pods: Seque
 
 def _check_image(operator: Object, pods: LivePods) -> Iterator[Finding]:
     closed = [pod for pod in pods.everywhere if pod.network is not Network.OPEN]
-    if any(pod.main_ran and not pod.is_unchecked for pod in closed):
+    if any(pod.main_ran and pod.has_network_check for pod in closed):
         return  # The image has worked for a tenant.
-    image = image_of(operator)
+    operator_spec = operator["spec"]["template"]["spec"]
+    chosen_image = setting_of(operator_spec, "--network-check-image", "SANDBERTH_NETWORK_CHECK_IMAGE")
+    image = chosen_image or image_of(operator)
     text = f"closed Sandboxes check their network with the operator's image {image}"
     otherwise = f"or set the operator's {_TRUST_OPTION}"
     registries = {_registry(each) for pod in closed for each in pod.images}
-    if _has_pull_secrets(operator, pods.own):
+    if not chosen_image and _has_pull_secrets(operator, pods.own):
         # Since Kubernetes 1.35, a kubelet asks each Pod for the credentials of an image that it already has.
-        fix = f"give the ServiceAccounts of their namespaces that secret too, make the image public, {otherwise}"
+        # A Pod that names pull secrets of its own gets none from its ServiceAccount.
+        where = "to the ServiceAccounts of their namespaces, and to each Sandbox that has its own imagePullSecrets"
+        fix = f"add that secret {where}; or make the image public, {otherwise}"
         yield warning(CHECK, f"{text}, which is pulled with a secret", fix)
     elif closed and registries.isdisjoint(map(_registry, full_names([image]))):
         fix = f"if a policy limits the images in their namespaces, allow this one, {otherwise}"

@@ -13,7 +13,7 @@ from typing import Literal
 from sandberth.cli.doctor.checks.finding import Finding, Severity, error, ok, warning
 from sandberth.client import AsyncClient, AsyncSandbox, Forbidden, SandberthError, SandboxFields, SandboxNotPlaced
 from sandberth.kube.names import ALLOW_INTERNET_LABEL, PlacedReason
-from sandberth.kube.resources.pods import NETWORK_CHECK_FAILED
+from sandberth.kube.resources.checkstatus import NETWORK_CHECK_FAILED
 
 _CHECK = "network probe"
 _START_SECONDS = 120
@@ -121,7 +121,7 @@ async def probe_network(client: AsyncClient, image: str, placement: SandboxField
         if isinstance(failure, SandboxNotPlaced) and failure.reason == PlacedReason.NO_ELIGIBLE_NODE:
             fix = "compare --node-selector and --toleration with the nodes' labels and taints, or make room"
         elif NETWORK_CHECK_FAILED in str(failure):
-            fix = _ENFORCE
+            fix = 'see "Check that it works" in docs/network.md'
         findings.append(error(_CHECK, f"it could not run: {failure}", fix))
     return findings
 

@@ -69,6 +69,8 @@ class FailedStarts:
 
     def count(self, work: Work, pod: PodFacts) -> None:
         """Count a Pod's failed start once, and exclude the nodes on which it would fail again."""
+        if self._state.networks.has_missed_operator(pod):
+            return
         excluded = work.notes.excluded
         node = self._state.fleet.by_name(pod.node_name)
         excluded.count_failed_start(pod.uid, node, work.now_s, lacks_address=pod.lacks_network)
@@ -77,6 +79,8 @@ class FailedStarts:
 
     async def is_last_try(self, work: Work, pod: PodFacts) -> bool:
         """Return whether the Sandbox has run out of tries or nodes. Call `count` first."""
+        if self._state.networks.has_missed_operator(pod):
+            return False
         deadline_seconds = work.sandbox.spec.lifetime.start_deadline_seconds
         if work.notes.excluded.used_tries(deadline_seconds) >= MAX_FAILED_STARTS:
             return True

@@ -11,16 +11,12 @@ from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
 from sandberth.kube.names import ENDING_PHASES, WAITS_FOR_NODE, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition, moment, next_condition
-from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
+from sandberth.kube.resources.pods import ORDINARY_WAITS, PULL_FAILURES, PodFacts
 from sandberth.kube.resources.sandbox import Decision, NominalSize, SandboxStatus
 
 _WAITING_REASONS = {  # Maps the reason why a container waits to the reason of the condition Ready.
     "CrashLoopBackOff": ReadyReason.CRASH_LOOP,
-    "ErrImagePull": ReadyReason.IMAGE_PULL_FAILED,
-    "ImagePullBackOff": ReadyReason.IMAGE_PULL_FAILED,
-    "InvalidImageName": ReadyReason.IMAGE_PULL_FAILED,
-    "ErrImageNeverPull": ReadyReason.IMAGE_PULL_FAILED,
-    "RegistryUnavailable": ReadyReason.IMAGE_PULL_FAILED,
+    **dict.fromkeys(PULL_FAILURES, ReadyReason.IMAGE_PULL_FAILED),
 }
 _MAX_MESSAGE_LENGTH = 1024
 _RUNS_ON = re.compile("^runs on ")
