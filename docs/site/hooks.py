@@ -11,15 +11,18 @@ from mkdocs.structure.pages import Page
 DOCS = Path(__file__).parents[1]
 REPOSITORY = DOCS.parent
 COPIES = PurePosixPath("repository")  # The website's folder for copies of repository files that lie outside docs/.
+SECTION_FOR_CONTRIBUTORS = "Contributing"  # Its pages are built, but stay out of the navigation.
 # Matches the target of a relative Markdown link, without its anchor.
 LINK = re.compile(r"(?<=\]\()([^)#\s:]+)(?=[)#])")
 
 
 def navigation(index: str) -> list[dict[str, list[str]]]:
-    """Return the sections of the index page, each with the pages it links to."""
+    """Return the index page's sections for users, each with the pages it links to."""
     sections = []
     for section in index.split("\n## ")[1:]:
         heading, _, body = section.partition("\n")
+        if heading.strip() == SECTION_FOR_CONTRIBUTORS:
+            continue
         pages = [_in_site(PurePosixPath("README.md"), link) for link in LINK.findall(body)]
         sections.append({heading.strip(): pages})
     return sections

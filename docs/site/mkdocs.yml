@@ -9,6 +9,10 @@ exclude_docs: |
   /site/*.py
   /site/*.yml
   /examples/harbor/
+not_in_nav: |  # the section "Contributing" of docs/README.md
+  /architecture.md
+  /testing.md
+  /repository/CONTRIBUTING.md
 extra_css: [site/wide.css]
 hooks: [hooks.py]  # the navigation is docs/README.md; files of the repository that pages link to come along
 strict: true

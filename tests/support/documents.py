@@ -28,6 +28,8 @@ PAGES_FROM_A_CHECKOUT = ("README.md", "docs/tutorial.md")
 PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/pools.md", "docs/troubleshooting.md")
 # It taints nodes, so test_teams.py runs it on a cluster of its own.
 TEAMS_PAGE = "docs/teams.md"
+# Its programs need real nodes, so test_first_sandbox.py runs it on kind.
+KIND_PAGE = "docs/first-sandbox.md"
 
 
 @dataclass(frozen=True, slots=True)
