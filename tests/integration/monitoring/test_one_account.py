@@ -148,7 +148,7 @@ def test_no_view_complains_about_the_healthy_cluster(site, tmp_path):
     site.visitor.screenshot("account-healthy")
     assert "2 nodes, 2 schedulable (2 with a toleration)" in pool
     assert re.search(r"node-1 +Tainted +16 +0\.\d+", pool)
-    assert "held: CV 0.000" in site.top()
+    assert "occupied: CV 0.000" in site.top()
     assert value_of(site.metrics(), "sandberth_imbalance_cv") == 0
     assert "dedicated" in site.visitor.row("node-1").inner_text()
     assert site.visitor.page.locator("#problems").is_hidden()
@@ -279,7 +279,11 @@ FAULTS = {
     ),
     "imbalance": Fault(
         partial(more_sandboxes, count=1, spec=on("node-1") | {"resources": {"cpu": "48", "memory": "1Gi"}}),
-        {"top": "held: CV 0.600", "dashboard": "0.600", "metrics_while_reporting": rf"(?s){NO_DRIFT}.*_cv 0.(6|5999)"},
+        {
+            "top": "occupied: CV 0.600",
+            "dashboard": "0.600",
+            "metrics_while_reporting": rf"(?s){NO_DRIFT}.*_cv 0.(6|5999)",
+        },
         "SandberthImbalance",
         placements=1,
     ),

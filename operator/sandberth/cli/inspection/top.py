@@ -313,7 +313,7 @@ def _summary_line(snapshot: "ClusterSnapshot", rows: "list[NodeRow]") -> str:
     return (
         f"{counted(found['nodes'], 'node')}, {working} schedulable{dedicated}{spare}; "
         f"{counted(found['sandboxes'], 'Sandbox', 'Sandboxes')}, at most {found['mostSandboxes']} on a node, "
-        f"CV {found['cvSandboxes']:.3f}; share of CPU held: "
+        f"CV {found['cvSandboxes']:.3f}; share of CPU occupied: "
         f"CV {found['cvHeld']:.3f}, max/mean {found['maxOverMeanHeld']:.2f}"
     ) + (f"; {counted(found['warm'], 'warm Pod')}" if found["warm"] else "")
 

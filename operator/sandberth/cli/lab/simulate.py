@@ -238,7 +238,8 @@ def simulate(
 
     Measures: CV of allocated/capacity is fairer than CV of counts, because an exact balancer also
     levels what else runs on a node. Each accounting mode runs separately on the same workload. undercount: how often a
-    mode counted less on a node than it held or might still get; overcount: the most CPU it ever counted too much.
+    mode counted less on a node than its Pods occupied or might still occupy; overcount: the most CPU it ever counted
+    too much.
 
     Example: sandberth simulate --scenario storm --accounting optimistic,reconciled --repeat 5
 

@@ -12,8 +12,9 @@ WIDTH = 100  # Result tables are rendered this many characters wide, so that no 
 LEGEND = (
     "CV COUNT: spread of the number of sandboxes per node. CV ALLOC.: spread of the share of each node\n"
     "that any Pod has allocated: the fairer one, because an exact balancer also levels what else runs there.\n"
-    "CV is standard deviation / mean. UNDER: events after which the view counted less on a node than it held or might\n"
-    "still get. OVER: the most CPU that it ever counted too much on a node. REFUSED: sandboxes without a node at first."
+    "CV is standard deviation / mean. UNDER: events after which the view counted less on a node than its Pods\n"
+    "occupied or might still occupy. OVER: the most CPU that it ever counted too much on a node.\n"
+    "REFUSED: sandboxes without a node at first."
 )
 POOL_LEGEND = (
     "Counts are sums over all runs. GAVE WAY: warm Pods deleted for other sandboxes. P50 to MAX: seconds from request\n"

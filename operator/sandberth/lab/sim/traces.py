@@ -113,6 +113,6 @@ def _trace_of(run: object, field: TraceField, where: str) -> Trace:
         if type(sample) not in {int, float} or not 0 <= sample <= field.max_sample:
             found = json.dumps(sample)[:40]
             raise ValueError(
-                f"{where}, sample {number}: {found} is not a number of {field.unit} from 0 to {field.max_sample}"
+                f"{where}, reading {number}: {found} is not a number of {field.unit} from 0 to {field.max_sample}"
             )
     return samples

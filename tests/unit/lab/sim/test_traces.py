@@ -36,7 +36,7 @@ def test_traces_are_read_in_any_unicode_encoding_with_crlf_and_other_fields(tmp_
         (b'{"mib": [1]}', "one or more runs"),
         (b"[[1]]", 'run 1: "mib" must be'),
         (b'[{"mib": [1]}, {"mib": []}]', 'run 2: "mib" must be'),
-        *((b'[{"mib": [1, %s]}]' % bad, "run 1, sample 2") for bad in (b"-1", b'"2"', b"null", b"true", b"NaN")),
+        *((b'[{"mib": [1, %s]}]' % bad, "run 1, reading 2") for bad in (b"-1", b'"2"', b"null", b"true", b"NaN")),
         pytest.param(b"[" * 100_000, "is not JSON", id="nested"),
     ],
 )
@@ -71,7 +71,7 @@ def test_generated_cpu_traces_have_the_figures_of_the_study():
     [
         ("0.5,1", 'is not JSON like .*"cores"'),
         ('[{"mib": [1]}]', 'run 1: "cores" must be'),
-        ('[{"cores": [1, 500]}]', "sample 2: 500 is not a number of cores"),
+        ('[{"cores": [1, 500]}]', "reading 2: 500 is not a number of cores"),
     ],
 )
 def test_invalid_cpu_traces_are_rejected_with_the_cause(tmp_path, content, cause):
