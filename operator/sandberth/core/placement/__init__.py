@@ -9,7 +9,7 @@ eligible      A node that matches a Pod's constraints and has room for it.
 K             How many eligible nodes a decision compares. They are its sample, which is not a sample of usage.
 deck          A sampler that draws nodes like cards, so that each gets its turn in proportion to its size.
 offer         The only nodes that a decision may choose from: those with a warm Pod, or those that kube-scheduler names.
-              It is unrelated to the glossary's offer, which retries a waiting Sandbox.
+              It is unrelated to an offer of the waiting queue, which retries a Sandbox.
 last resort   An eligible node that is used only if no better one is found, whatever its score.
 busy          A node is busy, and so a last resort, if 90 % of its CPU is in use, or the Pod would take it over 100 %.
 guess         A reason to suspect that a node is worse than its load shows, such as an old report. Each has a severity.
@@ -20,8 +20,11 @@ target load   How full nodes should get before another is used, if an administra
 needed        The oldest nodes that can hold all Pods that we placed at the target load. Without a target, all nodes.
 spare         The other nodes, which should run empty.
 kept          Room that later Sandboxes must leave to one that waits ahead of them.
-group         Waiting Sandboxes with equal requirements. Only its heads are retried: the first, and the first of any
-              other namespace that may fare better (`keys.py`).
+group         Waiting Sandboxes with equal requirements. If the first finds no node, the others would find none either,
+              so normally only the first is retried.
+head          A Sandbox that is retried for its group. The first is one, but there can be more: a ceiling may stop it
+              because its namespace is known to use 4Gi, and admit a later one whose namespace uses 1Gi. So the first
+              Sandbox of that namespace is a head too (`keys.py`).
 
 `core/usage/__init__.py` defines the terms of usage, such as sample, background, plain Pod and margin, and
 `core/accounting/__init__.py` those of the ledger, such as allocation and reservation.
