@@ -83,7 +83,7 @@ def test_parts_of_the_report_are_those_of_the_page(node):
     memory = node.usage.breakdown(MEMORY)
 
     assert amounts("part of the report") == {
-        "samples": (sum(cpu.samples.values()), sum(memory.samples.values())),
+        "readings": (sum(cpu.samples.values()), sum(memory.samples.values())),
         "background": (cpu.background, memory.background),
     }
 
