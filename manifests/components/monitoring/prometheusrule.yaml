@@ -151,7 +151,7 @@ spec:
       labels: {severity: warning}
       annotations:
         summary: Sandboxes may be slowed by a lack of CPU.
-        description: "{{ $value }} overcommitted nodes stay busy. That does not harm builds that reserve their CPU. Size other busy Sandboxes like them (docs/sizing.md), or add nodes."
+        description: "{{ $value }} overcommitted nodes stay busy. Set resources.minCpu on busy Sandboxes that do not reserve their CPU (docs/sizing.md), or add nodes."
         runbook_url: docs/runbook.md#sandberthcpusaturated
     - alert: SandberthZombies
       expr: max(sandberth_zombies) > 0

@@ -114,6 +114,11 @@ def _with_resources(**fields: Any) -> dict[str, Any]:
     return {"image": "busybox:1.36", "resources": {"cpu": 1, "memory": "1Gi", **fields}}
 
 
+@pytest.mark.parametrize("min_cpu", [1, 0.5, "1000m"])
+def test_api_server_accepts_a_min_cpu_that_is_at_most_the_cpu(objects: Objects, min_cpu: object) -> None:
+    assert refusal_of(objects, "default", _with_resources(minCpu=min_cpu)) == ""
+
+
 @pytest.mark.parametrize("limit", ["1024Mi", "4Gi", 2**32])
 def test_api_server_accepts_a_memory_limit_that_is_at_least_the_memory(objects: Objects, limit: object) -> None:
     assert refusal_of(objects, "default", _with_resources(memoryLimit=limit)) == ""
@@ -149,6 +154,11 @@ def test_api_server_accepts_a_memory_limit_that_is_at_least_the_memory(objects: 
             "spec.env[0]",
         ),
         (an_image_spec(ports=[{"containerPort": 65536}]), "spec.ports[0].containerPort"),
+        (_with_resources(minCpu="1001m"), "minCpu must be a quantity from 1m to cpu, which is 1"),
+        (_with_resources(minCpu=0), "minCpu must be a quantity from 1m to cpu"),
+        (_with_resources(minCpu="all"), "minCpu must be a quantity from 1m to cpu"),
+        (_with_resources(minCpu=[1]), "minCpu must be a quantity from 1m to cpu"),
+        (a_template_spec() | {"resources": {"minCpu": 1}}, "minCpu belongs to image; with podTemplate"),
         (_with_resources(memoryLimit="1023Mi"), "memoryLimit must be at least memory, which is 1Gi"),
         (_with_resources(memory=2**30, memoryLimit=10**9), "memoryLimit must be at least memory, which is 1073741824"),
         (_with_resources(memoryLimit="4GiB"), "memoryLimit must be a quantity from 1Mi"),

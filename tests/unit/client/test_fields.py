@@ -21,6 +21,7 @@ EVERYTHING: SandboxFields = {
     "image_pull_policy": "Never",
     "runtime_class_name": "gvisor",
     "cpu": 0.5,
+    "min_cpu": "100m",
     "memory": "1Gi",
     "memory_limit": "4Gi",
     "ephemeral_storage": "2Gi",
@@ -60,10 +61,15 @@ def test_every_sandbox_spec_field_can_be_set_by_a_keyword_argument() -> None:
         assert part.model_fields_set == type(part).model_fields.keys()
     assert spec.lifetime.shutdown_time == NOW + timedelta(minutes=1)
     assert (spec.resources.cpu, spec.env[0].value, spec.ports[1].protocol) == ("0.500", "b", "UDP")
-    annotations = {"a": "1"} | {
-        f"sandberth.dev/requires-{name}-field": "true"
-        for name in ("memory-limit", "image-pull-policy", "runtime-class", "allow-privilege-escalation", "tolerations")
-    }
+    words = (
+        "min-cpu",
+        "memory-limit",
+        "image-pull-policy",
+        "runtime-class",
+        "allow-privilege-escalation",
+        "tolerations",
+    )
+    annotations = {"a": "1"} | {f"sandberth.dev/requires-{word}-field": "true" for word in words}
     assert body["metadata"] == {"name": "box", "namespace": "lab", "labels": {"l": "1"}, "annotations": annotations}
 
 

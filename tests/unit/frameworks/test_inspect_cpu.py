@@ -123,6 +123,8 @@ def template(resources):
     ("spec", "warns"),
     [
         ("{image: a, resources: {cpu: 1, memory: 1Gi}}", True),
+        ("{image: a, resources: {cpu: 1, minCpu: 0.5, memory: 1Gi}}", True),
+        ("{image: a, resources: {cpu: 1, minCpu: 1000m, memory: 1Gi}}", False),
         (template("{limits: {cpu: 1}}"), False),
         (template("{requests: {cpu: 0.5}, limits: {cpu: 1}}"), True),
         (template("{}"), True),
@@ -131,7 +133,7 @@ def template(resources):
         ("{podTemplate: {spec: {resources: {limits: {cpu: 1}}, containers: [{name: a, image: a}]}}}", False),
     ],
 )
-async def test_manifest_ignores_the_variable_and_its_timeouts_advise_a_template(caplog, tmp_path, spec, warns):
+async def test_manifest_ignores_the_variable_and_its_timeouts_advise_reserving(caplog, tmp_path, spec, warns):
     file = tmp_path / "sandberth.yaml"
     file.write_text(f"{{apiVersion: sandberth.dev/v1alpha1, kind: Sandbox, spec: {spec}}}")
     plan = plan_of(str(file), SHARED)
@@ -139,4 +141,5 @@ async def test_manifest_ignores_the_variable_and_its_timeouts_advise_a_template(
     await warnings_after_two_timeouts(caplog, plan)
 
     assert plan == plan_of(str(file), {})
-    assert ("podTemplate in sandberth.yaml" in caplog.text) == warns
+    advice = "podTemplate" if "podTemplate" in spec else "minCpu to its cpu"
+    assert (f"{advice} in sandberth.yaml" in caplog.text) == warns

@@ -67,6 +67,7 @@ FIELDS = {
     "recovery": SpecField(APPLIES_TO_SANDBOX, ORIGINAL, "Never"),
     "suspended": SpecField(APPLIES_TO_SANDBOX, ORIGINAL, True),
     "resources.cpu": SpecField(APPLIES, ORIGINAL, "2"),
+    "resources.minCpu": SpecField(REJECTED, GUARDED, "100m"),
     "resources.memory": SpecField(APPLIES, ORIGINAL, "2Gi"),
     "resources.memoryLimit": SpecField(REJECTED, GUARDED, "4Gi"),
     "resources.ephemeralStorage": SpecField(IGNORED, ORIGINAL, "1Gi"),

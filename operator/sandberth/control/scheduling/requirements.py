@@ -121,6 +121,7 @@ def requirements_of(
         nominal=spec_nominal(counted, requests, declared_size(spec, requests)),
         requests=requests,
         divides_cpu=spec.image is not None,
+        min_cpu_millicores=cpu_millicores(spec.resources.min_cpu or 0),
         overhead_cpu=cpu_millicores(str(overhead.get("cpu", 0))),
         constraints=constraints_of(
             pod_spec,

@@ -21,9 +21,9 @@ class Requirements:
     """Describes what one Sandbox needs of a node.
 
     With `divides_cpu`, its CPU request is its nominal size divided by the node's overcommit ratio. So a node
-    overcommitted to 400 % really fits four times its CPU. The request is at least `min_cpu_millicores`, which a
-    LimitRange may demand. A RuntimeClass's `overhead_cpu` is added to it undivided. Without `divides_cpu`, `requests`
-    are used unchanged.
+    overcommitted to 400 % really fits four times its CPU. The request is at least `min_cpu_millicores`, which is its
+    `minCpu` or what a LimitRange demands. A RuntimeClass's `overhead_cpu` is added to it undivided. Without
+    `divides_cpu`, `requests` are used unchanged.
     """
 
     nominal: Resources

@@ -7,10 +7,10 @@ from typing import Any, Literal, cast
 from pydantic import ValidationError
 
 from sandberth.client import InvalidSandbox, SandboxFields
-from sandberth.client.commands.podspec import amounts_of
 from sandberth.client.fields import sandbox_body
 from sandberth.client.milestones import default_container_name
-from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
+from sandberth.client.reservations import is_all_of_cpu, template_requests_its_limit
+from sandberth.core.quantity import whole_bytes
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.building import base_pod_spec
 from sandberth.kube.resources.sandbox import SandboxSpec
@@ -20,7 +20,7 @@ _IMAGE_FIELDS = frozenset(
     {
         *("image", "image_pull_policy", "command", "args", "env", "stdin", "tty"),
         *("run_as", "allow_privilege_escalation", "runtime_class_name"),
-        *("cpu", "memory", "memory_limit", "ephemeral_storage", "extended"),
+        *("cpu", "min_cpu", "memory", "memory_limit", "ephemeral_storage", "extended"),
     }
 )
 
@@ -52,22 +52,10 @@ def set_requests(template: Mapping[str, Any], requests: Mapping[str, str]) -> No
 
 def requests_its_limit(fields: SandboxFields, resource: Literal["cpu", "memory"]) -> bool:
     """Return whether the main container of a Sandbox manifest requests all of a resource that it may use."""
-    if "template" not in fields:
-        limit = fields.get("memory_limit")
-        return resource == "memory" and (limit is None or whole_bytes(limit) <= whole_bytes(fields.get("memory", 0)))
-    pod_spec = fields["template"]["spec"]
-    name = default_container_name(fields["template"], fields.get("annotations") or {})
-    container: Mapping[str, Any] = next((each for each in pod_spec["containers"] if each.get("name") == name), {})
-    return _requests_its_limit(container, resource) or _requests_its_limit(pod_spec, resource)
-
-
-def _requests_its_limit(container_or_pod: Mapping[str, Any], resource: str) -> bool:
-    amount = cpu_millicores if resource == "cpu" else whole_bytes
-    try:
-        limit = amounts_of(container_or_pod, "limits").get(resource)
-        request = amounts_of(container_or_pod, "requests").get(resource, limit)
-        if limit is None:  # Without a limit, only its node can have killed it for memory.
-            return resource == "cpu" and request is not None
-        return amount(request or 0) >= amount(limit)
-    except (AttributeError, QuantityError):
-        return False  # The cluster will reject these resources, and name the field.
+    if "template" in fields:
+        name = default_container_name(fields["template"], fields.get("annotations") or {})
+        return template_requests_its_limit(fields["template"]["spec"], name, resource)
+    if resource == "cpu":
+        return is_all_of_cpu(fields.get("min_cpu"), fields.get("cpu"))
+    limit = fields.get("memory_limit")
+    return limit is None or whole_bytes(limit) <= whole_bytes(fields.get("memory", 0))

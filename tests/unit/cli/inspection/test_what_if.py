@@ -68,6 +68,15 @@ def nodes_for(name: str) -> set[str]:
     return set(result.stdout.split())
 
 
+@pytest.mark.parametrize(
+    ("options", "headline"), [("", "64 of 99 fit (cpu 1, "), ("--min-cpu 1", "16 of 99 fit (cpu 1 with 1 reserved, ")]
+)
+def test_what_if_counts_the_cpu_that_each_sandbox_reserves(options: str, headline: str) -> None:
+    result = CliRunner().invoke(app, f"what-if --memory 1Mi --count 99 {options}", catch_exceptions=False)
+
+    assert result.stdout.startswith(headline)
+
+
 @pytest.mark.parametrize("name", ["new", "applied"])
 def test_what_if_follows_the_node_selector_that_admission_adds(name: str) -> None:
     assert nodes_for(name) == {"node/blue"}

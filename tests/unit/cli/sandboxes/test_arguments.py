@@ -122,6 +122,7 @@ def test_run_command_separates_its_own_options_from_those_of_the_container_comma
         ("run -d --ttl 4s image", "at least 5s"),
         ("run -d --ttl 0 image", "at least 5s"),
         ("run -d --ttl= image", "not a duration"),
+        ("run --min-cpu 2 image", "at most --cpu, which is 1"),
         ("run --memory-limit 256m image", "at least --memory, which is 512Mi"),
         ("run --pull sometimes image", "must be Always, IfNotPresent or Never"),
         ("run image app --network Isolated", "move it before the image"),

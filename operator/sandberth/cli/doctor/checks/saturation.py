@@ -33,11 +33,8 @@ def _stays_saturated(capacity: Object, now: datetime) -> bool:
 def _advice(installation: Installation) -> str:
     flags = installation.read_flags().flags
     if not flags.best_of_k_cpu_ceiling:
-        return (
-            "change nothing for builds that reserve their CPU; "
-            "size other busy Sandboxes like them (docs/sizing.md), or add nodes"
-        )
+        return "set resources.minCpu on busy Sandboxes that do not reserve their CPU (docs/sizing.md), or add nodes"
     return (
         f"{_CEILING}={flags.best_of_k_cpu_ceiling} holds back only new Sandboxes; "
-        "give those that get busy later a template that requests their CPU (docs/sizing.md), or add nodes"
+        "set resources.minCpu on those that get busy later (docs/sizing.md), or add nodes"
     )
