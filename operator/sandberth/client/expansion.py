@@ -1,8 +1,12 @@
 """Keeps the kubelet from altering text. It expands $(NAME) and $$ in a container's `command`, `args` and `env`."""
 
+import re
 from typing import Annotated
 
 from pydantic import ValidatorFunctionWrapHandler, WrapValidator
+
+# Some kubelets also break a character that is not ASCII after a lone "$", as in "$€", and the container cannot start.
+_ALTERED = re.compile(r"\$[$(]|\$[^\x00-\x7f]")
 
 
 class Escaped(str):
@@ -16,8 +20,7 @@ def literal(text: str) -> str:
 
     Other fields do not need it, and accept its result. Do not use it for `exec` or `process`, which expand nothing.
     """
-    would_expand = "$$" in text or "$(" in text
-    if isinstance(text, Escaped) or not would_expand:
+    if isinstance(text, Escaped) or not _ALTERED.search(text):
         return text
     return Escaped(text.replace("$", "$$"))
 

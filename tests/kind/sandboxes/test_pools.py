@@ -58,12 +58,12 @@ def test_program_and_exec_see_the_same_environment_variables_after_warm_and_cold
 def test_text_reaches_the_program_and_a_terminal_unchanged_after_warm_and_cold_starts(cluster, namespace, client):
     pod = ready_pod(cluster, namespace, "OnClaim", any_variables=True, image=IMAGE)
     text = "pa$$word $(HOME) $(KEY) $$(KEY) $"
-    env = {"KEY": "made-up", "TEXT": text}
-    command = ["sh", "-c", 'printf "%s|%s\\n" "$0" "$TEXT"; exec sleep 600']
+    env = {"KEY": "made-up", "TEXT": text, "PRICE": "costs $€4"}
+    command = ["sh", "-c", 'printf "%s|%s|%s\\n" "$0" "$TEXT" "$PRICE"; exec sleep 600']
 
     for sandbox in warm_and_cold(client, pod, image=IMAGE, command=command, args=[text], env=env):
         with closing(sandbox.logs(follow=True)) as lines:
-            assert next(lines) == f"{text}|{text}"
+            assert next(lines) == f"{text}|{text}|costs $€4"
         show = ["sh", "-c", 'test -t 1 && printf "%s|%s" "$0" "$SECRET"', text]
         with sandbox.process(show, env={"SECRET": text}, tty=True) as process:
             assert b"".join(chunk.data for chunk in process).decode() == f"{text}|{text}"

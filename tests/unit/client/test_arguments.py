@@ -1,6 +1,8 @@
 """The Python client reports invalid arguments before it sends any request."""
 
+import re
 from datetime import UTC, datetime
+from itertools import product
 
 import pytest
 
@@ -94,12 +96,35 @@ async def test_error_after_a_forgotten_with_names_it_and_the_form_for_notebooks(
             client.open("busybox").exec(["ls"])
 
 
-@pytest.mark.parametrize(("text", "escaped"), [("pa$$word", "pa$$$$word"), ("$(A)", "$$(A)"), ("$A", "$A")])
+@pytest.mark.parametrize(
+    ("text", "escaped"),
+    [("pa$$word", "pa$$$$word"), ("$(A)", "$$(A)"), ("$A", "$A"), ("$€ $A", "$$€ $$A"), ("€$ é", "€$ é")],
+)
 @pytest.mark.parametrize("wrap", [str, literal])
 def test_env_command_and_args_are_escaped_once_with_or_without_literal(text, escaped, wrap):
     spec = body(**REQUIRED, env={"A": wrap(text)}, command=[wrap(text)], args=iter([wrap(text)]))["spec"]
 
     assert (spec["env"][0]["value"], spec["command"], spec["args"]) == (escaped, [escaped], [escaped])
+
+
+def expanded_by_a_kubelet(text):
+    """Expand as a kubelet does that takes the byte after a lone "$" for a character. Every variable is set."""
+
+    def replacement(match):
+        following = match[1]
+        if following == b"$":
+            return b"$"
+        if following.startswith(b"(") and following.endswith(b")"):
+            return b"value"
+        return b"$" + following.decode("latin-1").encode()
+
+    return re.sub(rb"\$(\([^)]*\)|.)", replacement, text.encode(), flags=re.DOTALL).decode(errors="replace")
+
+
+def test_every_short_text_survives_a_kubelet_once_it_is_escaped():
+    texts = ["".join(letters) for letters in product("$()A\n\x80€😀", repeat=4)]
+
+    assert [text for text in texts if expanded_by_a_kubelet(literal(text)) != text] == []
 
 
 def test_template_and_env_list_are_escaped_only_by_literal():
