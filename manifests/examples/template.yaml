@@ -30,3 +30,4 @@ spec:
       volumes:
       - name: app
         emptyDir: {sizeLimit: 1Gi}
+  recovery: Recreate  # Replace a lost Pod, because the program is safe to run again.

@@ -19,6 +19,7 @@ spec:
       volumes:
       - name: work
         persistentVolumeClaim: {claimName: work}
+  recovery: Recreate  # The files are on the volume, so a new Pod can take over from a lost one.
 ---
 # With the usual volumeBindingMode WaitForFirstConsumer the volume is made where the Pod is. It outlives the Sandbox.
 apiVersion: v1

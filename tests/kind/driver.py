@@ -19,6 +19,7 @@ from sandberth.lab.cluster.api import ClusterApi
 from sandberth.lab.cluster.errors import ClusterApiError, ClusterUnreachableError
 from sandberth.lab.cluster.kind.cluster import KindCluster
 from sandberth.lab.cluster.kind.docker import Docker
+from tests.support.recovery import recreating
 
 Object = dict[str, Any]
 T = TypeVar("T")
@@ -77,7 +78,7 @@ def a_sandbox(
     **fields: Any,
 ) -> Object:
     """Return a Sandbox manifest that by default runs until it is deleted. `fields` are added to its spec."""
-    spec = {"image": image, "command": list(command), "resources": {"cpu": cpu, "memory": memory}} | fields
+    spec = recreating({"image": image, "command": list(command), "resources": {"cpu": cpu, "memory": memory}} | fields)
     return {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "metadata": {"name": name}, "spec": spec}
 
 

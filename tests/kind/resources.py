@@ -7,6 +7,7 @@ from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import Resources
 from sandberth.kube import names
 from tests.kind.driver import IMAGE, SLEEPING, ClusterDriver, Object
+from tests.support.recovery import recreating
 
 # This toleration lets a Pod run on the control-plane node.
 TOLERANT = {"tolerations": [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"}]}
@@ -23,7 +24,7 @@ def a_container(
 def a_templated_sandbox(name: str, *containers: Object, fields: Mapping[str, Any] | None = None, **spec: Any) -> Object:
     """Return a Sandbox with a podTemplate. `fields` extend the Pod spec, and `spec` extends the Sandbox's spec."""
     pod_spec = {"containers": list(containers or [a_container()]), **(fields or {})}
-    body = {"podTemplate": {"spec": pod_spec}, **spec}
+    body = recreating({"podTemplate": {"spec": pod_spec}, **spec})
     return {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "metadata": {"name": name}, "spec": body}
 
 

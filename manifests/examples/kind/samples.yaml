@@ -1,4 +1,5 @@
 # Six Sandboxes for a kind cluster. They use Sandberth's image, because every node has it.
+# Recreate brings them back after a drain, or a restart of the cluster.
 ---
 apiVersion: sandberth.dev/v1alpha1
 kind: Sandbox
@@ -10,6 +11,7 @@ spec:
   resources:
     cpu: 250m
     memory: 64Mi
+  recovery: Recreate
 ---
 apiVersion: sandberth.dev/v1alpha1
 kind: Sandbox
@@ -21,6 +23,7 @@ spec:
   resources:
     cpu: 250m
     memory: 64Mi
+  recovery: Recreate
 ---
 apiVersion: sandberth.dev/v1alpha1
 kind: Sandbox
@@ -32,6 +35,7 @@ spec:
   resources:
     cpu: 250m
     memory: 64Mi
+  recovery: Recreate
 ---
 apiVersion: sandberth.dev/v1alpha1
 kind: Sandbox
@@ -43,6 +47,7 @@ spec:
   resources:
     cpu: 250m
     memory: 64Mi
+  recovery: Recreate
 ---
 apiVersion: sandberth.dev/v1alpha1
 kind: Sandbox
@@ -54,6 +59,7 @@ spec:
   resources:
     cpu: 250m
     memory: 64Mi
+  recovery: Recreate
 ---
 apiVersion: sandberth.dev/v1alpha1
 kind: Sandbox
@@ -65,3 +71,4 @@ spec:
   resources:
     cpu: 250m
     memory: 64Mi
+  recovery: Recreate

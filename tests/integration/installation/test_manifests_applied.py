@@ -169,7 +169,7 @@ def test_stored_sandbox_has_a_default_recovery_but_no_default_lifetime(kubectl: 
         "spec"
     ]
 
-    assert stored["recovery"] == "Recreate"
+    assert stored["recovery"] == "Never"
     assert "lifetime" not in stored
 
 

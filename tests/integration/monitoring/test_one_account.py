@@ -27,6 +27,7 @@ from tests.integration.support.harness import Objects, wait_for
 from tests.integration.support.prometheus import assert_alerts
 from tests.released.objects import a_home
 from tests.support.exposition import value_of
+from tests.support.recovery import recreating
 
 pytestmark = pytest.mark.integration
 
@@ -55,7 +56,7 @@ class Site:
             return thread.submit(run_command, self.cluster.kubeconfig, *command.split()).result().stdout
 
     def create(self, namespace, name, spec):
-        body = {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "spec": spec}
+        body = {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "spec": recreating(spec)}
         self.objects.create(body | {"metadata": {"name": name, "namespace": namespace}})
 
     def forget_log(self):

@@ -253,7 +253,7 @@ def test_malformed_containers_that_are_stored_block_only_changes_to_their_templa
 
     complaint = f"{CONTAINERS_PATHS[kind]}: containers must list at least one container"
     for name in MALFORMED_CONTAINERS:
-        assert edit(name, {"recovery": "Never"}) == "", name
+        assert edit(name, {"recovery": "Recreate"}) == "", name
         assert complaint in edit(name, {"podTemplate": {"spec": {"hostname": "other"}}}), name
     assert edit("empty", a_template_spec()) == ""
 
@@ -562,7 +562,7 @@ def test_placed_sandbox_can_be_suspended_but_not_together_with_another_spec_chan
     place_new(objects, namespace, a_template_spec() | {"stdin": False, "tty": False})
 
     assert [patch(objects, namespace, {"spec": {"suspended": value}}) for value in (True, False, None)] == ["", "", ""]
-    assert IMMUTABLE in patch(objects, namespace, {"spec": {"suspended": True, "recovery": "Never"}})
+    assert IMMUTABLE in patch(objects, namespace, {"spec": {"suspended": True, "recovery": "Recreate"}})
 
 
 def test_pool_with_a_suspended_template_is_rejected(objects: Objects, namespace: str) -> None:

@@ -26,7 +26,7 @@ def apply_burst(sandboxes: Sandboxes, count: int = BURST, **fields: object) -> N
 
 
 def apply_all(sandboxes: Sandboxes, kubectl: Kubectl, count: int, annotations: dict[str, str]) -> None:
-    spec = an_image_spec("100m", "64Mi")
+    spec = an_image_spec("100m", "64Mi", recovery="Recreate")
     items = [
         json.loads(a_sandbox(sandboxes.namespace, spec, f"box-{number}", annotations=annotations))
         for number in range(count)

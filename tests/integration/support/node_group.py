@@ -14,6 +14,7 @@ from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support.applying import a_template_spec, an_image_spec
 from tests.integration.support.harness import AuditLog, Object, Objects, OperatorProgram, wait_for
 from tests.support.exposition import value_of
+from tests.support.recovery import recreating
 
 # While Pods keep changing, `status.view` of a NodeCapacity lags by up to a minute.
 VIEW_SECONDS = 75
@@ -163,7 +164,7 @@ class NodeGroup:
 
     def apply(self, name: str, spec: Object | None = None, **metadata: Any) -> Object:
         """Create a Sandbox that selects these nodes. By default it runs an image with 1 CPU and 1Gi."""
-        spec = an_image_spec() if spec is None else spec
+        spec = recreating(an_image_spec() if spec is None else spec)
         placement = spec.get("placement", {})
         selector = self.selector | placement.get("nodeSelector", {})
         return self._objects.create(

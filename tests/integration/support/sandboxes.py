@@ -11,6 +11,7 @@ from sandberth.kube.resources.pods import PodFacts
 from tests.integration.support.applying import an_image_spec
 from tests.integration.support.harness import Object, Objects, wait_for
 from tests.integration.support.node_group import condition
+from tests.support.recovery import recreating
 
 KWOK_PREFIX = "kwok.sandberth.test/"  # cluster/stages.yaml defines how kwok reacts to annotations with this prefix.
 
@@ -40,7 +41,7 @@ class Sandboxes:
         """Create a Sandbox, by default an image of 100m and 64Mi; `fields` add to the spec. Return its UID."""
         metadata = {"name": name, "namespace": self.namespace, "annotations": dict(annotations or {})}
         metadata |= fields.pop("metadata", {})
-        spec = (an_image_spec("100m", "64Mi") if spec is None else spec) | fields
+        spec = recreating(an_image_spec("100m", "64Mi") if spec is None else spec) | fields
         body = {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "metadata": metadata, "spec": spec}
         uid: str = self.objects.create(body)["metadata"]["uid"]
         return uid

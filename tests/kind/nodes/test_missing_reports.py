@@ -24,6 +24,7 @@ from tests.kind.installation import (
     signal_processes,
     wait_for_correct_totals,
 )
+from tests.support.recovery import recreating
 
 pytestmark = pytest.mark.alone
 
@@ -270,7 +271,7 @@ def a_restarting_sandbox(name: str, **fields: object) -> Object:
     """Return a Sandbox whose containers the kubelet restarts when they exit."""
     size = {"cpu": "20m", "memory": "32Mi"}
     container = {"name": "main", "image": IMAGE, "command": list(SLEEPING), "resources": {"limits": size}}
-    spec = {"podTemplate": {"spec": {"restartPolicy": "Always", "containers": [container]}}, **fields}
+    spec = recreating({"podTemplate": {"spec": {"restartPolicy": "Always", "containers": [container]}}, **fields})
     return {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "metadata": {"name": name}, "spec": spec}
 
 

@@ -178,7 +178,7 @@ def test_sandboxes_keep_their_network_restrictions_after_a_warm_start_a_resume_a
     def start_warm(network):
         pods = cluster.list("Pod", namespace)
         pod = next(each for each in pods if each["metadata"]["labels"].get(names.NETWORK_LABEL) == network)
-        return client.create(network=network, preferred_node=pod["spec"]["nodeName"], **SERVING)
+        return client.create(network=network, preferred_node=pod["spec"]["nodeName"], recovery="Recreate", **SERVING)
 
     both = [start_warm("Internet"), start_warm("Isolated")]
     assert_closed()
@@ -341,7 +341,8 @@ def test_isolated_sandbox_is_blocked_even_if_its_program_connects_immediately_af
 def test_isolated_sandbox_stays_blocked_after_its_node_restarts(cluster, client):
     here, there = cluster.workers
     server = client.create(**on(there), **SERVING)
-    both = [client.create(network=network, **on(here), **SERVING) for network in ("Open", "Isolated")]
+    fields = SERVING | on(here) | {"recovery": "Recreate"}
+    both = [client.create(network=network, **fields) for network in ("Open", "Isolated")]
     wait_until_listening(cluster, server, *both)
 
     cluster.docker.run("restart", here)

@@ -12,6 +12,7 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pool_path, sandbox_path
 from tests.integration.support.sandboxes import simulate
+from tests.support.recovery import recreating
 
 _SIZES = (("100m", "256Mi"), ("500m", "512Mi"), ("1", "1Gi"), ("2", "2Gi"))
 _RETRY_SECONDS = 0.3
@@ -84,7 +85,7 @@ class Load:
         return {"metadata": metadata, "spec": spec}
 
     async def _create(self, name: str, fields: dict[str, Any]) -> str:
-        body = {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, **fields}
+        body = {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "spec": recreating(fields["spec"])}
         body["metadata"] = {**fields["metadata"], "name": name, "namespace": self._namespace}
         while True:
             try:

@@ -4,6 +4,7 @@ from typing import Any
 
 from sandberth.kube.names import NODE_NAME_ANNOTATION
 from tests.long.prove.sums import verify_sums
+from tests.support.recovery import recreating
 from tests.unit.fake_api import Harness, Object
 
 CLAIM = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}
@@ -14,7 +15,7 @@ ANTI_AFFINITY = "0/2 nodes are available: 1 node(s) didn't match pod anti-affini
 
 def apply(harness: Harness, volume: Object = CLAIM, **fields: Any) -> str:
     containers = [{"name": "main", "image": "busybox", "resources": SIZE}]
-    spec = {"podTemplate": {"spec": {"containers": containers, "volumes": [volume]}}, **fields}
+    spec = recreating({"podTemplate": {"spec": {"containers": containers, "volumes": [volume]}}, **fields})
     harness.put_sandbox(
         {"metadata": {"name": "box", "namespace": "team", "uid": "uid-box", "generation": 1}, "spec": spec}
     )

@@ -27,4 +27,4 @@ def test_pod_gets_the_keys_of_argo_cd_flux_and_helm():
 
 
 def test_unbound_pod_keeps_its_released_digest_if_its_sandbox_has_pruning_keys():
-    assert source_of(a_sandbox(an_image(), **PRUNING), Network.OPEN) == "f37cdba4ce2a884c"
+    assert source_of(a_sandbox(an_image(recovery="Recreate"), **PRUNING), Network.OPEN) == "f37cdba4ce2a884c"

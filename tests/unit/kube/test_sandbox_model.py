@@ -49,7 +49,7 @@ def test_parsing_a_sandbox_fills_in_defaults_for_omitted_fields() -> None:
     assert (sandbox.generation, sandbox.resource_version, sandbox.labels) == (2, "7", {"team": "x"})
     assert sandbox.attempt_id(3) == "u-1.3"
     assert sandbox.deletion_timestamp is None
-    assert sandbox.spec.recovery == "Recreate"
+    assert sandbox.spec.recovery == "Never"
     assert sandbox.spec.lifetime.start_deadline_seconds == 600
     assert sandbox.status == SandboxStatus()
 

@@ -142,7 +142,7 @@ def _edit(schema: dict[str, Any], path: str) -> dict[str, Any]:
     ("path", "key", "value", "difference"),
     [
         ("spec", "required", ["image"], "spec.image: required in the CRD only"),
-        ("spec.recovery", "default", "Never", "default is 'Never' in the CRD, 'Recreate' in the model"),
+        ("spec.recovery", "default", "Recreate", "default is 'Recreate' in the CRD, 'Never' in the model"),
         ("spec.recovery", "enum", ["Recreate"], "spec.recovery: enum"),
         ("spec.image", "type", "integer", "type is 'integer' in the CRD, 'string' in the model"),
         ("spec.ports.[].containerPort", "maximum", 65536, "maximum is 65536 in the CRD, 65535 in the model"),

@@ -64,7 +64,7 @@ FIELDS = {
     "runtimeClassName": SpecField(REJECTED, GUARDED, "gvisor"),
     "allowPrivilegeEscalation": SpecField(REJECTED, GUARDED, True),
     "network": SpecField(APPLIES, GUARDED, "Isolated"),
-    "recovery": SpecField(APPLIES_TO_SANDBOX, ORIGINAL, "Never"),
+    "recovery": SpecField(APPLIES_TO_SANDBOX, ORIGINAL, "Recreate"),
     "suspended": SpecField(APPLIES_TO_SANDBOX, ORIGINAL, True),
     "resources.cpu": SpecField(APPLIES, ORIGINAL, "2"),
     "resources.minCpu": SpecField(REJECTED, GUARDED, "100m"),

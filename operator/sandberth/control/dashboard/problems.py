@@ -38,8 +38,8 @@ def unready_after_outage_problems(node_count: int) -> list[str]:
 def deleted_node_problems(sandboxes_by_node: Mapping[str, int]) -> list[str]:
     sentences = []
     for name, count in sorted(sandboxes_by_node.items()):
-        subject = counted(count, "Sandbox is", "Sandboxes are")
-        sentences.append(f"Node {name} is gone, so {subject} being moved (unless recovery is Never)")
+        subject = counted(count, "Sandbox", "Sandboxes")
+        sentences.append(f"Node {name} is gone, so {subject} will fail (or move, if recovery is Recreate)")
     return _first_of_each({"That": sentences}, "node")
 
 

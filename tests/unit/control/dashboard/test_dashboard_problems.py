@@ -226,7 +226,7 @@ async def test_sandboxes_of_a_deleted_node_are_mentioned_until_they_have_moved()
         meanwhile = snapshot()
         await asyncio.sleep(40)
 
-        assert meanwhile["problems"] == ["Node a is gone, so 10 Sandboxes are being moved (unless recovery is Never)"]
+        assert meanwhile["problems"] == ["Node a is gone, so 10 Sandboxes will fail (or move, if recovery is Recreate)"]
         assert snapshot()["problems"] == []
         assert snapshot()["totals"]["sandboxes"] == 10
 

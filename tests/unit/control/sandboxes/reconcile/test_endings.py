@@ -7,12 +7,13 @@ from sandberth.control.sandboxes.reconcile.endings import Cause, cause_of, outco
 from sandberth.core.resources import Requests
 from sandberth.kube.names import Phase
 from tests.support.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size
+from tests.support.recovery import recreating
 from tests.unit.pods import a_failed_pod
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 
 
 def outcome(spec, pod, fleet=None):
-    parsed = a_sandbox(spec).spec
+    parsed = a_sandbox(recreating(spec)).spec
     ending = terminal_ending(pod, parsed, fleet or a_fleet(), failed_starts=0, is_last_try=False)
     return outcome_of(ending, parsed.recovery)
 
