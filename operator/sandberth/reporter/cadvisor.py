@@ -5,6 +5,9 @@ drop it. But it keeps it on neither of its two lists of file pages. So for a Pod
 
     shared memory = cache - active file - inactive file
 
+The alternatives are wrong. The working set minus active files counts dentries, and gVisor's own figure includes mapped
+files. Dividing the node's figure among its Pods fails beside Pods that read files.
+
 A line of the response gives one of these for one cgroup, followed by a timestamp:
 
     container_memory_cache{container="",id="/kubepods/burstable/pod0a1b...",image="",...} 7.340032e+08 1798761600000

@@ -16,6 +16,7 @@ from typing import Generic, NamedTuple, TypeVar
 N = TypeVar("N")
 
 # Building an order takes time in proportion to its nodes, so a large cluster uses each one for longer.
+# An outdated order cannot overfill a node, because each is still checked.
 _NODES_PER_REUSE = 16
 _REUSE_SECONDS_PER_NODE = 0.001
 _ROUNDING_TOLERANCE = 1e-9
