@@ -131,9 +131,13 @@ class CommandFailed(ExecError):  # noqa: N818
 class ExecTimeout(ExecError, TimeoutError):  # noqa: N818
     """A command timed out. If `killed` is False, the kill is unconfirmed and the command may still be running."""
 
-    def __init__(self, command: tuple[str, ...], seconds: float, *, killed: bool) -> None:
+    def __init__(self, command: tuple[str, ...], seconds: float, *, killed: bool, shares_cpu: bool = False) -> None:
         fate = "was killed" if killed else "may still be running in the Sandbox"
-        super().__init__(f"{command[0]} did not end within {seconds:g} s and {fate}")
+        text = f"{command[0]} did not end within {seconds:g} s and {fate}"
+        if shares_cpu:
+            text += "; the Sandbox shares its CPU, so busy neighbours may have slowed it down"
+            text += " (see minCpu in docs/sizing.md)"
+        super().__init__(text)
         self.command = command
         self.seconds = seconds
         self.killed = killed

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from sandberth.client.commands.reservations import reserves_cpu
 from sandberth.client.lastresort import LastResort
 from sandberth.client.milestones import Snapshot
 from sandberth.core.errors import SandberthError
@@ -26,6 +27,7 @@ class _Wording(NamedTuple):
     reserved: str
     limit_bytes: int
     remedy: Remedy
+    reserves_cpu: bool
 
 
 class Tally:
@@ -53,7 +55,8 @@ class Tally:
             self._records[status.held_memory_bytes] += 1
             spec = snapshot.manifest["spec"]
             usual_remedy = _raise_requests if "podTemplate" in spec else _set_memory
-            self._wording = _Wording(status.resources.memory, _limit_bytes(spec), remedy or usual_remedy)
+            has_own_cpu = reserves_cpu(spec, snapshot.container)
+            self._wording = _Wording(status.resources.memory, _limit_bytes(spec), remedy or usual_remedy, has_own_cpu)
         else:
             self._without_record += 1
         self._note_majority()
@@ -99,9 +102,11 @@ class Tally:
         fix = wording.remedy(advised_bytes)
         if self._pool:
             fix += f", and reserve the same in SandboxPool {self._pool}"
+        if not wording.reserves_cpu:
+            fix += "; builds need their CPU reserved too, and agents no change unless some are lost"
         LOG.warning(
-            "Most Sandboxes that reserve %s (%d of %d) have held about %s, so a large batch may lose some: %s; "
-            "builds need their CPU reserved too, and agents no change unless some are lost (docs/sizing.md)",
+            "Most Sandboxes that reserve %s (%d of %d) have held about %s, so a large batch may lose some: %s "
+            "(docs/sizing.md)",
             wording.reserved,
             with_record,
             with_record + self._without_record,

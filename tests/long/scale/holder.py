@@ -23,7 +23,9 @@ async def hold(kubeconfig: Path, count: int, keep_alive_seconds: float) -> None:
         await asyncio.Event().wait()
 
     async with AsyncClient(kubeconfig=kubeconfig) as client:
-        await client.map(keep_open, range(count), IMAGE, limit=count, prefix=PREFIX, keep_alive=keep_alive_seconds)
+        await client.map(
+            keep_open, range(count), IMAGE, limit=count, prefix=PREFIX, min_cpu=0, keep_alive=keep_alive_seconds
+        )
 
 
 if __name__ == "__main__":

@@ -8,8 +8,9 @@ from contextlib import asynccontextmanager, closing
 
 import pytest
 
-from sandberth.client import AsyncClient, Client
+from sandberth.client import Client
 from sandberth.client.batches import run_all
+from sandberth.client.batchstarts import BatchStarts
 from sandberth.client.tasks import cancel
 from sandberth.kube.api.kubeconfig import ClusterAccess
 
@@ -24,14 +25,14 @@ def client(monkeypatch, refusing_url, open_images):
     """A Client whose Sandboxes are just the names of their images."""
 
     @asynccontextmanager
-    async def open_sandbox(_client, image, **_):
+    async def open_sandbox(_starts, image):
         open_images.append(image)
         try:
             yield image
         finally:
             open_images.remove(image)
 
-    monkeypatch.setattr(AsyncClient, "open", open_sandbox)
+    monkeypatch.setattr(BatchStarts, "open", open_sandbox)
     with Client(access=ClusterAccess(refusing_url)) as client:
         yield client
 

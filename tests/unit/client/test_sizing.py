@@ -109,7 +109,8 @@ async def test_large_map_gets_one_warning_before_the_client_closes(client, serve
 
     await client.map(build, range(500), **BUILD)
 
-    assert len(caplog.messages) == 1
+    (warning,) = caplog.messages
+    assert warning.endswith('set memory="2Gi" (docs/sizing.md)')  # Their CPU is reserved already.
 
 
 @pytest.mark.parametrize("ending", ["TTL", "failure", "interruption", "close"])

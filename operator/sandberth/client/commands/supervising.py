@@ -5,6 +5,7 @@ from typing import NoReturn
 
 from sandberth.client.commands.containers import SCRIPT_SECONDS, Container
 from sandberth.client.commands.killing import Killer
+from sandberth.client.commands.reservations import reserves_cpu
 from sandberth.client.commands.state import OutOfMemory, ProcessState
 from sandberth.client.commands.timeouts import Timer
 from sandberth.client.errors import ExecError, ExecInterrupted, ExecTimeout, SandboxEnded
@@ -62,7 +63,13 @@ class Supervisor:
             ended = await self._container.ended_error(self._state.program, wait=False)
             if ended is not None:
                 return ended
-        return ExecTimeout(self._state.command, self.timer.seconds or 0.0, killed=killed)
+        return ExecTimeout(self._state.command, self.timer.seconds or 0.0, killed=killed, shares_cpu=self._shares_cpu())
+
+    def _shares_cpu(self) -> bool:
+        if self._container is None:
+            return False
+        spec = self._container.locator.last_read().manifest.get("spec") or {}
+        return not reserves_cpu(spec, self._container.name)
 
     async def _expire(self) -> ExecError | None:
         """End a command whose time is up, and return the error for its caller. Return None if it has ended already."""

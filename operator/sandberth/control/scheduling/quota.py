@@ -12,10 +12,10 @@ import msgspec
 
 from sandberth.core.nodes.constraints import Requirement
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
+from sandberth.kube.names import EXCEEDS_WHOLE_QUOTA
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import SandboxSpec
 
-EXCEEDS_WHOLE_QUOTA = "it exceeds the whole quota"
 _AMOUNTS = re.compile(r"requested: (\S+), used: (\S+), limited: (\S+)")
 _NAME = re.compile(r"exceeded quota: ([a-z0-9][-a-z0-9.]*), requested: ")
 

@@ -7,9 +7,9 @@ from typing import Any, Literal, cast
 from pydantic import ValidationError
 
 from sandberth.client import InvalidSandbox, SandboxFields
+from sandberth.client.commands.reservations import is_all_of_cpu, template_requests_its_limit
 from sandberth.client.fields import sandbox_body
 from sandberth.client.milestones import default_container_name
-from sandberth.client.reservations import is_all_of_cpu, template_requests_its_limit
 from sandberth.core.quantity import whole_bytes
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.building import base_pod_spec

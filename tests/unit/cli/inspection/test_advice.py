@@ -4,9 +4,8 @@ import pytest
 
 from sandberth.cli.inspection.analysis.advice import general_advice
 from sandberth.cli.inspection.analysis.explanation import Explanation
-from sandberth.control.scheduling.explanation import EXCEEDS_ALL_NODES
-from sandberth.control.scheduling.quota import EXCEEDS_WHOLE_QUOTA
 from sandberth.core.nodes.constraints import Rejection
+from sandberth.kube.names import EXCEEDS_ALL_NODES, EXCEEDS_WHOLE_QUOTA
 from sandberth.kube.resources.sandbox import Sandbox
 
 

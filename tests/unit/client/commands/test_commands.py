@@ -130,6 +130,17 @@ async def test_failed_sandbox_file_operation_raises_the_exception_class_that_mat
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("resources", "says_so"), [({"cpu": 1}, True), ({"cpu": 1, "minCpu": 1}, False)])
+async def test_timeout_says_so_if_the_sandbox_shares_its_cpu(sandbox, resources, says_so):
+    sandbox.manifest["spec"]["resources"] = resources
+
+    with pytest.raises(ExecTimeout) as raised:
+        await sandbox.exec(["sleep", "9"], timeout=0.05)
+
+    assert ("shares its CPU" in str(raised.value)) is says_so
+
+
+@pytest.mark.slow
 async def test_sandbox_file_operation_that_fails_raises_an_error_that_states_the_cause(sandbox):
     with pytest.raises(TypeError, match="content must be text or bytes, not dict"):
         await sandbox.files.write("new", {})

@@ -6,9 +6,9 @@ import pytest
 from pydantic import ValidationError
 
 from sandberth.control.cache.admissionhistory import AdmissionHistory
-from sandberth.control.scheduling.explanation import EXCEEDS_ALL_NODES
 from sandberth.control.scheduling.quota import quota_demand
 from sandberth.control.scheduling.requirements import requirements_of
+from sandberth.kube.names import EXCEEDS_ALL_NODES
 from sandberth.kube.resources.sandbox import SandboxSpec
 from tests.support.virtualcluster import virtual_cluster
 from tests.support.virtualtime import in_virtual_time

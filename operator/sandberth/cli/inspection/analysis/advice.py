@@ -6,13 +6,12 @@ from sandberth.cli.common.fixes import FIXES
 from sandberth.cli.inspection.analysis.ceilings import recorded_remedy
 from sandberth.cli.inspection.analysis.explanation import Explanation
 from sandberth.cli.inspection.analysis.obstacles import FREE_CPU, REMEDIES, TOO_LARGE
-from sandberth.control.scheduling.explanation import EXCEEDS_ALL_NODES, quoted_estimate
-from sandberth.control.scheduling.quota import EXCEEDS_WHOLE_QUOTA
+from sandberth.control.scheduling.explanation import quoted_estimate
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.ceilings import CEILINGS
 from sandberth.core.placement.oversize import SIZE_BY_REJECTION
 from sandberth.core.placement.parameters import Parameters
-from sandberth.kube.names import WAITS_FOR_NODE, PlacedReason, SandboxCondition
+from sandberth.kube.names import EXCEEDS_ALL_NODES, EXCEEDS_WHOLE_QUOTA, WAITS_FOR_NODE, PlacedReason, SandboxCondition
 
 _BEYOND_QUOTA = "request less, or raise the namespace's ResourceQuota: even an unused one is too small"
 

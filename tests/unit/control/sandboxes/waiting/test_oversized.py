@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from sandberth.control.scheduling.explanation import EXCEEDS_ALL_NODES
 from sandberth.kube.api.paths import pod_path
+from sandberth.kube.names import EXCEEDS_ALL_NODES
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 

@@ -7,9 +7,9 @@ import pytest
 
 from sandberth.control.sandboxes.placing.actions import rejected
 from sandberth.control.scheduling import quota
-from sandberth.control.scheduling.quota import EXCEEDS_WHOLE_QUOTA, whole_quota_remark
+from sandberth.control.scheduling.quota import whole_quota_remark
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.names import PlacedReason
+from sandberth.kube.names import EXCEEDS_WHOLE_QUOTA, PlacedReason
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
