@@ -66,7 +66,8 @@ def test_failed_pull_of_the_check_is_a_failed_start_that_names_the_operators_ima
     [
         ("ValidatingAdmissionPolicy 'p' with binding 'b' denied request: images must come from team.example", True),
         ('admission webhook "w" denied the request:\n\nrule failed: Unknown Registry', True),
-        (f'admission webhook "w" denied the request: container <{names.NETWORK_CHECK}> has no probe', True),
+        (f'admission webhook "w" denied the request: <{names.NETWORK_CHECK}> has a wrong imagePullPolicy', True),
+        (f'admission webhook "w" denied the request: main runs as user 0; {names.NETWORK_CHECK} runs as user 0', False),
         ('pods "image-1" is forbidden: admission webhook "w" denied the request: the label team is missing', False),
         ('pods "image-1" is forbidden: exceeded quota: q', False),
     ],
