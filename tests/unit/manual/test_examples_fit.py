@@ -17,8 +17,6 @@ SYSTEM_REQUESTS = {"cpu": "310m", "memory": "416Mi"}
 NEED_SPECIAL_NODES = {
     "pool.yaml:agents",
     "sandboxes.md:gpu",
-    "sizing.md:build",  # These two reserve a whole CPU, and test_recipes.py runs them on nodes that have one free.
-    "sizing.md:exact-build",
     "teams.md:first",
     "troubleshooting.md:picky",
     "tutorial.md:giant",

@@ -31,7 +31,6 @@ MAX_SLOWDOWN = 1.1
 CPU_CEILING = {"best_of_k_cpu_ceiling": 100}
 
 each_seed = pytest.mark.parametrize("seed", [1, 2, 3], ids="seed={}".format)
-each_form = pytest.mark.parametrize("form", ["build", "exact-build"])
 each_node_size = pytest.mark.parametrize("gib_per_cpu", [4, 2], ids="{}GiB-per-CPU".format)
 with_and_without_downloads = pytest.mark.parametrize("download_seconds", [0, 120], ids="downloads={}s".format)
 
@@ -42,13 +41,9 @@ def specs_of_the_page():
 
 
 def recipe(name, **changes):
-    """Return the spec of a Sandbox of the page. `changes` replace its `resources`, or its template's requests."""
+    """Return the spec of a Sandbox of the page. `changes` replace its `resources`."""
     spec = deepcopy(specs_of_the_page()[name])
-    if "podTemplate" in spec:
-        [container] = spec["podTemplate"]["spec"]["containers"]
-        container["resources"]["requests"].update(changes)
-    else:
-        spec["resources"].update(changes)
+    spec["resources"].update(changes)
     return spec
 
 
@@ -124,20 +119,18 @@ def assert_unharmed(outcome):
 # --- builds ---
 
 
-@each_form
-def test_memory_of_the_recipe_is_the_advice_for_the_vite_build(form):
-    assert requirements(recipe(form)).nominal.memory_bytes == advised_bytes("vite")
+def test_memory_of_the_recipe_is_the_advice_for_the_vite_build():
+    assert requirements(recipe("build")).nominal.memory_bytes == advised_bytes("vite")
 
 
-@each_form
 @in_virtual_time
-async def test_operator_gives_each_build_a_whole_cpu(form):
+async def test_operator_gives_each_build_a_whole_cpu():
     async with virtual_cluster() as cluster:
         cluster.add_node("node", cpu="8", memory="32Gi")
         await asyncio.sleep(1)
 
         for number in range(12):
-            cluster.submit("builds", f"build-{number}", recipe(form))
+            cluster.submit("builds", f"build-{number}", recipe("build"))
         await asyncio.sleep(10)
 
         requested = [pod.requests.cpu_millicores for pod in cluster.api.pods.values() if pod.bound]
@@ -147,22 +140,20 @@ async def test_operator_gives_each_build_a_whole_cpu(form):
 @each_seed
 @with_and_without_downloads
 @each_node_size
-@each_form
-def test_two_waves_of_vite_builds_beside_agents_are_unharmed(form, gib_per_cpu, download_seconds, seed):
+def test_two_waves_of_vite_builds_beside_agents_are_unharmed(gib_per_cpu, download_seconds, seed):
     scene = Scene(gib_per_cpu=gib_per_cpu, seed=seed)
 
-    first = scene.run_builds(recipe(form), download_seconds=download_seconds)
-    second = scene.run_builds(recipe(form), download_seconds=download_seconds)
+    first = scene.run_builds(recipe("build"), download_seconds=download_seconds)
+    second = scene.run_builds(recipe("build"), download_seconds=download_seconds)
 
     assert_unharmed(first)
     assert_unharmed(second)
 
 
 @each_node_size
-@each_form
 @pytest.mark.parametrize("build", [name for name in BUILDS if name != "vite"])
-def test_other_builds_with_their_advised_memory_beside_agents_are_unharmed(build, form, gib_per_cpu):
-    spec = recipe(form, memory=str(advised_bytes(build)))
+def test_other_builds_with_their_advised_memory_beside_agents_are_unharmed(build, gib_per_cpu):
+    spec = recipe("build", memory=str(advised_bytes(build)))
 
     outcome = Scene(gib_per_cpu=gib_per_cpu).run_builds(spec, build)
 
@@ -170,14 +161,14 @@ def test_other_builds_with_their_advised_memory_beside_agents_are_unharmed(build
 
 
 @each_seed
-def test_control_builds_with_one_cpu_are_lost_and_slowed(seed):
-    outcome = Scene(gib_per_cpu=4, seed=seed).run_builds(recipe("build", cpu="1"))
+def test_control_builds_that_share_their_cpu_are_lost_and_slowed(seed):
+    outcome = Scene(gib_per_cpu=4, seed=seed).run_builds(recipe("build", minCpu=None))
 
     assert outcome.lost > BATCH_SIZE / 10
     assert outcome.slowdown > 1.5
 
 
-# --- the template, with other flags ---
+# --- builds, with other flags ---
 
 
 @each_seed
@@ -192,8 +183,8 @@ def test_control_builds_with_one_cpu_are_lost_and_slowed(seed):
         pytest.param({"best_of_k_max_overcommit": 800}, 4, id="ratio=8-4GiB"),
     ],
 )
-def test_template_builds_beside_agents_are_unharmed_with_other_flags(flags, gib_per_cpu, seed):
-    outcome = Scene(gib_per_cpu=gib_per_cpu, seed=seed, **flags).run_builds(recipe("exact-build"))
+def test_builds_beside_agents_are_unharmed_with_other_flags(flags, gib_per_cpu, seed):
+    outcome = Scene(gib_per_cpu=gib_per_cpu, seed=seed, **flags).run_builds(recipe("build"))
 
     assert_unharmed(outcome)
 
@@ -203,31 +194,24 @@ def test_template_builds_beside_agents_are_unharmed_with_other_flags(flags, gib_
     [CPU_CEILING, {"best_of_k_max_overcommit": 200}, {"best_of_k_max_overcommit": 800}],
     ids=["ceiling", "ratio=2", "ratio=8"],
 )
-def test_template_builds_keep_their_density_with_other_flags(flags):
-    as_installed = Scene(gib_per_cpu=4, agents=0).run_builds(recipe("exact-build"))
+def test_builds_keep_their_density_with_other_flags(flags):
+    as_installed = Scene(gib_per_cpu=4, agents=0).run_builds(recipe("build"))
 
-    outcome = Scene(gib_per_cpu=4, agents=0, **flags).run_builds(recipe("exact-build"))
+    outcome = Scene(gib_per_cpu=4, agents=0, **flags).run_builds(recipe("build"))
 
     assert outcome.started_at_once == CPUS
     assert outcome.seconds < 1.1 * as_installed.seconds
-
-
-def test_control_only_a_quarter_of_builds_without_a_template_start_under_the_cpu_ceiling():
-    scene = Scene(gib_per_cpu=4, agents=0, **CPU_CEILING)
-
-    assert scene.start_builds(recipe("build"), BATCH_SIZE) == CPUS / 4
 
 
 # --- builds that must not be lost ---
 
 
 @each_seed
-@each_form
-def test_builds_that_reserve_their_limit_are_unharmed_on_small_nodes_without_agents(form, seed):
-    limit_bytes = requirements(recipe(form)).profile.memory_limit_bytes
+def test_builds_that_reserve_their_limit_are_unharmed_on_small_nodes_without_agents(seed):
+    limit_bytes = requirements(recipe("build")).profile.memory_limit_bytes
     scene = Scene(gib_per_cpu=2, seed=seed, agents=0)
 
-    outcome = scene.run_builds(recipe(form, memory=str(limit_bytes)))
+    outcome = scene.run_builds(recipe("build", memory=str(limit_bytes)))
 
     assert_unharmed(outcome)
     assert outcome.started_at_once * limit_bytes == CPUS * 2 * GIB  # They fill the nodes completely.
@@ -249,18 +233,16 @@ def test_first_burst_of_agents_starts_four_per_cpu():
     assert scene.start_agents(200) == AGENTS_PER_CPU * CPUS
 
 
-@each_form
-def test_agents_start_four_per_cpu_after_a_batch_of_builds(form):
+def test_agents_start_four_per_cpu_after_a_batch_of_builds():
     scene = Scene(gib_per_cpu=4, agents=0)
-    scene.run_builds(recipe(form))
+    scene.run_builds(recipe("build"))
 
     assert scene.start_agents(200) == AGENTS_PER_CPU * CPUS
 
 
-@each_form
-def test_agents_start_four_per_cpu_that_running_builds_leave(form):
+def test_agents_start_four_per_cpu_that_running_builds_leave():
     scene = Scene(gib_per_cpu=4, agents=0)
-    builds = scene.start_builds(recipe(form), CPUS // 2)
+    builds = scene.start_builds(recipe("build"), CPUS // 2)
     scene.run(40)
 
     assert scene.start_agents(200) == AGENTS_PER_CPU * (CPUS - builds)
