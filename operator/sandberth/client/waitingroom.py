@@ -134,7 +134,7 @@ class Wait:
                     raise
                 seconds = self.within_timeout(backoff_seconds(next(tries), first_seconds=0.5, max_seconds=10))
                 await asyncio.sleep(seconds)
-                await self._count_lack_of_room(seconds, str(error))
+                await self.count_lack_of_room(seconds, str(error))
 
     async def count_status(self, seconds: float, sandbox: AsyncSandbox) -> None:
         """Add time in which the Sandbox had its present status. Raises StartTimeoutError."""
@@ -155,7 +155,7 @@ class Wait:
         is_oversized = is_too_large(message)
         sandbox.is_wait_explained = lacks_room or is_oversized
         if lacks_room:
-            await self._count_lack_of_room(seconds, cause)
+            await self.count_lack_of_room(seconds, cause)
             return
         self.obstacle = cause
         if is_oversized:
@@ -164,7 +164,8 @@ class Wait:
         self._start_seconds += seconds
         self._check(self._start_seconds, self.max_start_seconds)
 
-    async def _count_lack_of_room(self, seconds: float, cause: str) -> None:
+    async def count_lack_of_room(self, seconds: float, cause: str) -> None:
+        """Add time in which others held the room. Raises StartTimeoutError."""
         self.obstacle = cause
         self._room_seconds += seconds
         self.on_lack_of_room()
