@@ -166,7 +166,8 @@ def test_sandbox_with_an_open_network_gets_an_isolated_replacement_pod_once_its_
     sandboxes.delete_pod()
 
     assert (network_of(before), network_of(sandboxes.has_new_pod(before["metadata"]["uid"]))) == (None, "Isolated")
-    wait_for(lambda: "its network is Isolated" in sandboxes.message("Placed"), what="the status names the network")
+    # The adapters for evaluations look for these words.
+    wait_for(lambda: "its network is Isolated," in sandboxes.message("Placed"), what="the status names the network")
 
 
 def test_network_of_a_placed_sandbox_can_be_changed_only_after_it_is_suspended(sandboxes):

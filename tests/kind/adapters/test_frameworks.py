@@ -153,6 +153,16 @@ def test_inspect_cleanup_command_deletes_only_the_sandboxes_that_an_inspect_eval
     assert {each.name for each in client.list()} == {other.name, teammates.name}
 
 
+def test_inspect_cleanup_command_spares_a_run_until_it_is_killed(cluster, client, user):
+    with user.start(*evaluation("sleep")) as process:
+        cluster.wait(lambda: len(client.list()) == 2, "both samples have a Sandbox", 120)
+        assert "Spared 2 " in user.inspect("sandbox", "cleanup", "sandberth")
+        process.kill()
+        process.wait()
+
+    assert "Deleted 2 " in user.inspect("sandbox", "cleanup", "sandberth")
+
+
 def test_inspect_eval_asks_for_a_registry_before_the_first_sample_if_the_task_has_only_a_dockerfile(user):
     (user.folder / "compose.yaml").rename(user.folder / "Dockerfile")
 

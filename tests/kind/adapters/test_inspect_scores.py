@@ -9,6 +9,7 @@ import pytest
 from sandberth import AsyncClient
 from sandberth.frameworks.evaluations.compose import compose_plan
 from sandberth.frameworks.evaluations.samples import Samples
+from sandberth.frameworks.evaluations.starting import NetworkTakenError
 from sandberth.frameworks.inspect_ai.framework import INSPECT
 from tests.kind.squeezing import require_single_kills, squeezed
 
@@ -68,6 +69,13 @@ async def test_kill_between_two_commands_fails_the_sample_that_shares_memory_and
 
     assert ("its node ran out of memory" in sample.loss) == (cause == "node")
     assert ("either at its own limit or by its node" in sample.loss) == (cause == "own limit")
+
+
+async def test_sample_that_asks_for_a_network_fails_in_a_namespace_that_isolates_it(cluster, namespace, samples):
+    cluster.kubectl("label", "namespace", namespace, "sandberth.dev/minimum-network=Isolated")
+
+    with pytest.raises(NetworkTakenError):
+        await start(samples, mem_limit="64m")
 
 
 async def test_dns_server_of_a_sample_without_a_network_still_answers(samples):

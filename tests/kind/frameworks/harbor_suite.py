@@ -2,8 +2,9 @@
 
 import asyncio
 import os
+from contextlib import nullcontext
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from harbor.environments.base import SandboxBuildFailedError
@@ -13,7 +14,15 @@ from harbor.models.task.config import EnvironmentConfig
 from harbor.models.trial.error_policy import policy_for
 from harbor.models.trial.paths import TrialPaths
 
-from sandberth.client import ExecInterrupted, ExecResult, FileError, FileNotFound, Unreachable, UserUnavailable
+from sandberth.client import (
+    AsyncClient,
+    ExecInterrupted,
+    ExecResult,
+    FileError,
+    FileNotFound,
+    Unreachable,
+    UserUnavailable,
+)
 from sandberth.frameworks.evaluations.compose import NO_IMAGES
 from sandberth.frameworks.evaluations.plan import ConfigError, Plan, Service
 from sandberth.frameworks.evaluations.running import RunningSample
@@ -24,6 +33,7 @@ from sandberth.frameworks.harbor.jobs import job_for
 from sandberth.frameworks.harbor.options import Options, framework_of
 from sandberth.frameworks.harbor.planning import task_plan
 from sandberth.frameworks.harbor.reporting import RuntimeRequestError
+from sandberth.kube.resources.sandbox import SandboxStatus
 
 DONE = ExecResult(("sh",), 0, b"", b"")
 SIZED = {"docker_image": "a:1", "cpus": 2, "memory_mb": 2048, "storage_mb": 10240}
@@ -67,6 +77,31 @@ def test_sizes_of_a_task_are_reserved_unless_they_are_only_limits(plan, options,
     assert tuple(map(planned.fields.get, ("cpu", "memory", "memory_limit", "ephemeral_storage"))) == sizes
     assert planned.reserves_cpu == reserves_cpu
     assert planned.services[0].reserves_its_memory == (sizes[2] is None)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_chosen"),
+    [
+        ({}, True),
+        ({"task": {"docker_image": "a:1"}}, False),
+        ({"task": {"docker_image": "a:1"}, "memory": "8g"}, False),
+        ({"task": {"docker_image": "a:1"}, "memory_limit": "1g"}, True),
+        ({"task": {"docker_image": "a:1"}, "override_memory_mb": 256}, True),
+        ({"memory_enforcement_policy": "ignore"}, False),
+        ({"memory_enforcement_policy": "ignore", "task": SIZED | {"memory_mb": 8192}}, False),
+        ({"memory_enforcement_policy": "ignore", "memory_limit": "1g"}, True),
+        ({"memory_enforcement_policy": "ignore", "compose": "services: {main: {mem_limit: 1g}}"}, True),
+    ],
+)
+async def test_kill_for_memory_is_graded_only_at_a_limit_that_the_task_or_the_user_chose(
+    plan, started, options, is_chosen
+):
+    environment = started()
+    environment._sample.plan = plan(**options)
+    environment._sample.sandbox.exec.return_value = ExecResult(("sh",), 137, b"", b"", out_of_memory="sandbox-or-node")
+
+    with nullcontext() if is_chosen else pytest.raises(RuntimeRequestError, match=r"set --ek memory_limit$"):
+        await environment.exec("build")
 
 
 def test_sizes_of_the_compose_file_come_first_and_a_guarantee_reserves_them(plan):
@@ -273,6 +308,23 @@ async def test_wait_for_room_outlasts_harbors_limit_but_another_wait_fails_with_
 
     assert (errors["queued"], events) == (None, ["started", "agent"])
     assert "no node is large enough" in errors["large"].exception_traceback
+
+
+async def test_trial_whose_network_the_cluster_takes_away_is_not_graded_unless_it_needs_none(tmp_path, monkeypatch):
+    message = "runs on a; its network is Isolated, because an administrator has set that"
+    placed = {"type": "Placed", "status": "True", "reason": "Placed", "lastTransitionTime": "2000-01-01T00:00:00Z"}
+    sandbox = AsyncMock(status=SandboxStatus.model_validate({"conditions": [placed | {"message": message}]}))
+    sandbox.exec.return_value = DONE
+    sandbox.executor = Mock(cause_of_earlier_kill=AsyncMock(return_value=None))
+    monkeypatch.setattr(AsyncClient, "create", AsyncMock(return_value=sandbox))
+    monkeypatch.setattr(Samples, "_look_up", AsyncMock())
+    monkeypatch.setattr(Samples, "delete", AsyncMock())
+
+    errors = await run_job(tmp_path, {"public": "", "offline": 'network_mode = "no-network"'})
+
+    assert errors["offline"] is None
+    assert errors["public"].exception_type == "RuntimeRequestError"
+    assert "--ek accept_differences=true" in errors["public"].exception_message
 
 
 async def test_unsupported_tasks_fail_their_own_trials(tmp_path):

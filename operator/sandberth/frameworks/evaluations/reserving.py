@@ -7,6 +7,7 @@ from typing import Any, Literal, cast
 from pydantic import ValidationError
 
 from sandberth.client import InvalidSandbox, SandboxFields
+from sandberth.client.commands.podspec import amounts_of, container_of
 from sandberth.client.commands.reservations import is_all_of_cpu, template_requests_its_limit
 from sandberth.client.fields import sandbox_body
 from sandberth.client.milestones import default_container_name
@@ -59,3 +60,15 @@ def requests_its_limit(fields: SandboxFields, resource: Literal["cpu", "memory"]
         return is_all_of_cpu(fields.get("min_cpu"), fields.get("cpu"))
     limit = fields.get("memory_limit")
     return limit is None or whole_bytes(limit) <= whole_bytes(fields.get("memory", 0))
+
+
+def sets_memory_limit(fields: SandboxFields) -> bool:
+    """Return whether a Sandbox manifest chooses the memory limit of its main container."""
+    if "template" not in fields:
+        return True  # With `image`, `memory` is required.
+    pod_spec = fields["template"]["spec"]
+    name = default_container_name(fields["template"], fields.get("annotations") or {})
+    try:
+        return any(amounts_of(holder, "limits").get("memory") for holder in (container_of(pod_spec, name), pod_spec))
+    except AttributeError:
+        return False  # The cluster will reject these resources, and name the field.

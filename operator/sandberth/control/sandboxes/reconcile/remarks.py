@@ -9,6 +9,8 @@ import re
 from collections.abc import Iterable
 from enum import StrEnum
 
+from sandberth.kube.names import ITS_NETWORK_IS
+
 _SEPARATOR = "; "
 
 
@@ -16,7 +18,7 @@ class LaterRemark(StrEnum):
     """The first words of each remark that can follow the one on a cold start. Stored statuses have them too."""
 
     WARNING = "warning:"
-    NETWORK = "its network is"
+    NETWORK = ITS_NETWORK_IS
     RESTART_POLICY = "restartPolicy is Never"
     EPHEMERAL_STORAGE = "resources.ephemeralStorage is ignored"
     EXTENDED = "resources.extended is ignored"

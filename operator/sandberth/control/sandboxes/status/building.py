@@ -9,7 +9,15 @@ from sandberth.control.sandboxes.reconcile.work import Stamp
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
-from sandberth.kube.names import ENDING_PHASES, WAITS_FOR_NODE, Phase, PlacedReason, ReadyReason, SandboxCondition
+from sandberth.kube.names import (
+    CUT_MARK,
+    ENDING_PHASES,
+    WAITS_FOR_NODE,
+    Phase,
+    PlacedReason,
+    ReadyReason,
+    SandboxCondition,
+)
 from sandberth.kube.resources.objects import Condition, moment, next_condition
 from sandberth.kube.resources.pods import ORDINARY_WAITS, PULL_FAILURES, PodFacts
 from sandberth.kube.resources.sandbox import Decision, NominalSize, SandboxStatus
@@ -69,7 +77,7 @@ def shortened(message: str) -> str:
     """Return a message that fits into a condition."""
     if len(message) <= _MAX_MESSAGE_LENGTH:
         return message
-    return message[: _MAX_MESSAGE_LENGTH - 1] + "…"
+    return message[: _MAX_MESSAGE_LENGTH - 1] + CUT_MARK
 
 
 def nominal_size(nominal: Resources) -> NominalSize:
