@@ -366,7 +366,7 @@ TWO_VALUES: dict[str, tuple[Any, Any]] = {
     "podTemplate": ({"spec": {"containers": CONTAINERS}}, {"spec": {"containers": CONTAINERS, "hostname": "other"}}),
     "resources": ({"cpu": 1, "memory": "1Gi"}, {"cpu": 2}),
     "placement": ({"architecture": "amd64"}, {"preferredNode": "node-2"}),
-    "recovery": ("Never", "Recreate"),
+    "recovery": ("Recreate", "Never"),
 }
 WITH_EITHER = {"resources", "placement", "recovery", "network"}
 # KINDS_OF_SPEC maps each kind of Sandbox spec (`image` or `podTemplate`) to its allowed and its required fields.
