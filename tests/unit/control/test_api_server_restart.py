@@ -224,3 +224,26 @@ async def test_queue_for_quota_keeps_its_reason_and_its_order_while_creates_get_
         cluster.api.quotas["team"] = 2
         await asyncio.sleep(30)
         assert cluster.running() == {"box-0", "box-1"}
+
+
+@in_virtual_time
+async def test_sandbox_whose_creates_alone_get_no_response_holds_up_its_queue_for_quota_only_for_a_while():
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.api.quotas["team"] = 0
+        for number in range(5):
+            cluster.submit("team", f"box-{number}", a_spec())
+        await asyncio.sleep(10)
+        create_pod = cluster.api.create_pod
+
+        async def fail_for_the_first(body):
+            if body["metadata"]["name"] == "box-0":
+                raise NO_CONNECTION.with_traceback(None)
+            return await create_pod(body)
+
+        cluster.api.create_pod = fail_for_the_first
+        cluster.api.quotas["team"] = 100
+        await asyncio.sleep(180)
+
+        assert len(cluster.running()) == 4
+        assert "is not answered" in cluster.message_of("team", "box-0")

@@ -24,6 +24,8 @@ from sandberth.kube.resources.pods import PodFacts
 
 # A Pod create that is unanswered for this long is reported in the Sandbox's status. Normal creates are faster.
 _REPORT_UNANSWERED_AFTER_SECONDS = 1.5
+# A proxy or a webhook may swallow the creates of one Sandbox only. It holds up its queue for quota no longer than this.
+_MAX_OUTAGE_SECONDS = 120.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +74,8 @@ class Creates:
         retry = Result(self._waits.retries.pause_after_create(request, unanswered.error))
         # An outage frees no quota, so the Sandbox keeps its reason and its position. If it left the queue, the next
         # one would try in vain too, until all of them had reserved room on a node.
-        if _waits_for_quota(work) and isinstance(unanswered.error, Unreachable):
+        is_recent = work.now_s - _first_sent_s(work) < _MAX_OUTAGE_SECONDS
+        if _waits_for_quota(work) and isinstance(unanswered.error, Unreachable) and is_recent:
             return retry
         self._waits.leave_queues(work.uid)
         if request is None or not request.is_overdue(self._state.now_s()):
@@ -133,6 +136,11 @@ class Creates:
         if sandbox.generation == work.sandbox.generation and sandbox.deletion_timestamp is None:
             work.seen = newest
             work.sandbox = sandbox
+
+
+def _first_sent_s(work: Work) -> float:
+    request = work.notes.attempts.open_request
+    return work.now_s if request is None or request.began_s is None else request.began_s
 
 
 def _waits_for_quota(work: Work) -> bool:
