@@ -43,7 +43,8 @@ SERVING = {"image": IMAGE, "command": ["python3", "-c", SERVER], "cpu": "50m", "
 
 def processes(sandbox: Sandbox) -> str:
     """Return the command lines of all processes in a Sandbox."""
-    return sandbox.exec(["sh", "-c", "for f in /proc/[0-9]*/cmdline; do tr '\\0' ' ' < $f; echo; done"]).stdout
+    script = "for f in /proc/[0-9]*/cmdline; do tr '\\0' ' ' < $f; echo; done"
+    return sandbox.exec(["sh", "-c", script], resumable=False).stdout  # Storing the output would add ten helpers.
 
 
 def wait_until_listening(cluster, *sandboxes):

@@ -17,6 +17,7 @@ SandberthError
 |   +-- CwdUnavailable       it did not start, because it cannot enter `cwd`
 |   +-- ExecInterrupted      the result is unknown, for example because the connection broke
 |       +-- SandboxEnded         the Sandbox or its container ended meanwhile (also a SandboxNotRunning)
+|       +-- WrapperKilled        something in the Sandbox killed or stopped the processes that report its result
 +-- FileError                a file cannot be read, written or copied
 |   +-- FileNotFound         the path does not exist (also a FileNotFoundError and a LookupError)
 |   +-- IsADirectory         a file was expected (also an IsADirectoryError)
@@ -167,6 +168,13 @@ class ExecInterrupted(ExecError):  # noqa: N818
         error = cls(f"{symptom}; {fate}")
         error.killed = killed
         return error
+
+
+class WrapperKilled(ExecInterrupted):
+    """The command has no result, because something in its running container killed or stopped the wrapper's processes.
+
+    That is usually the command itself, as with `kill -9 0`. It is not an outage.
+    """
 
 
 class SandboxEnded(SandboxNotRunning, ExecInterrupted):

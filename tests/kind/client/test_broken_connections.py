@@ -6,7 +6,7 @@ import shutil
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from random import Random
 from threading import Timer
 
@@ -19,6 +19,7 @@ from tests.kind.driver import IMAGE
 
 SEED = int(os.environ.get("SANDBERTH_SEED", "1"))
 FIELDS = {"run_as": "AlwaysRoot", "cpu": "1", "memory": "256Mi"}
+API_SERVER_START_SECONDS = 5  # It needs at least this long until it serves requests.
 STORED = "ls -l /proc/[0-9]*/fd/4 2>/dev/null | grep sandberth-output"
 
 
@@ -41,14 +42,14 @@ class Calls:
         self.begin = None  # The test sets the function that starts the timer for the cut.
         self._content = rng.randbytes(6_000_000)
 
-    def short_command(self, name):
-        self._command(name, rounds=3, timeout=60)
+    def plain_command(self, name):
+        self._command(name, rounds=3, resumable=False)
 
-    def long_command(self, name):
+    def resumable_command(self, name):
         try:
-            self._command(name, rounds=self._rng.choice([0, 3]), timeout=None)
+            self._command(name, rounds=self._rng.choice([0, 3]), resumable=True)
         except ExecInterrupted as error:
-            raise AssertionError(f"a long command was lost: {error}") from error
+            raise AssertionError(f"a resumable command was lost: {error}") from error
 
     def command_with_input(self, name):
         script = f"cat >/tmp/new && mv /tmp/new /tmp/{name}; sleep 0.2; sha256sum </tmp/{name}"
@@ -84,10 +85,10 @@ class Calls:
             raise
         assert target.read_bytes() == self._content
 
-    def _command(self, name, *, rounds, timeout):
+    def _command(self, name, *, rounds, resumable):
         printing = f"for n in $(seq {rounds}); do seq 100000; echo $n >&2; sleep 0.05; done"
         try:
-            done = self._sandbox.exec(sh(f"echo ran >>/tmp/{name}; {printing}; exit 3"), timeout=timeout)
+            done = self._sandbox.exec(sh(f"echo ran >>/tmp/{name}; {printing}; exit 3"), resumable=resumable)
         except ExecInterrupted:
             assert self._take(name) in {None, b"", b"ran\n"}
             raise
@@ -112,7 +113,16 @@ class Calls:
         return None
 
 
-KINDS = ("short_command", "long_command", "long_command", "command_with_input", "write", "upload", "read", "download")
+KINDS = (
+    "plain_command",
+    "resumable_command",
+    "resumable_command",
+    "command_with_input",
+    "write",
+    "upload",
+    "read",
+    "download",
+)
 
 
 @pytest.mark.timeout(1200)
@@ -146,16 +156,16 @@ def test_each_call_gives_its_exact_result_or_an_error_if_its_connection_breaks(c
             cut.join()
 
         assert witness.exec(sh("ls -A /tmp | grep sandberth-input")).stdout == ""
-        print(sorted(outcomes.items()), witness.exec(sh(STORED)).stdout)
+        print(sorted(outcomes.items()), witness.exec(sh(STORED), resumable=False).stdout)
 
 
 @pytest.mark.parametrize(("size", "is_stored"), [("1023Mi", False), ("1Gi", True)])
 def test_output_is_stored_only_on_a_large_disk(client, size, is_stored):
     with client.open(IMAGE, ephemeral_storage=size, **FIELDS) as sandbox:
-        during = sandbox.exec(sh(STORED), timeout=None).stdout
+        during = sandbox.exec(sh(STORED)).stdout
 
         assert bool(during) == is_stored
-        assert sandbox.exec(sh(STORED)).stdout == ""
+        assert sandbox.exec(sh(STORED), resumable=False).stdout == ""
 
 
 @pytest.mark.parametrize(("image", "user"), [(IMAGE, None), (IMAGE, "nobody"), (BUSYBOX, None)])
@@ -211,3 +221,41 @@ def test_command_of_five_minutes_survives_a_restart_of_the_api_server_and_of_the
         done = running.result()
 
     assert (done.exit_code, done.stdout, done.stderr) == (3, numbers(5000) * 300, numbers(300))
+
+
+@contextmanager
+def stopped_api_server(cluster):
+    """Kill the API server, and let the kubelet start it again after the block."""
+    manifest = "/etc/kubernetes/manifests/kube-apiserver.yaml"
+    set_aside = "/etc/kubernetes/kube-apiserver.yaml"
+    cluster.on_node(cluster.control_plane, "mv", manifest, set_aside)
+    try:
+        # After SIGTERM alone it would keep serving open connections for a while.
+        cluster.on_node(cluster.control_plane, "pkill", "-9", "kube-apiserver", check=False)
+        yield
+    finally:
+        cluster.on_node(cluster.control_plane, "mv", set_aside, manifest)
+
+
+@pytest.mark.alone
+@pytest.mark.soak
+@pytest.mark.timeout(600)
+def test_session_keeps_its_files_through_an_outage_of_90_seconds_during_a_command_and_between_two(
+    cluster, client, caplog
+):
+    script = "echo ran >>/tmp/runs; sleep 20; cat /tmp/work /tmp/runs"
+    with client.open(IMAGE) as busy, client.open(IMAGE) as idle, ThreadPoolExecutor() as threads:
+        for sandbox in (busy, idle):
+            sandbox.files.write("/tmp/work", "work\n")
+        during = threads.submit(busy.exec, sh(script))
+        busy.exec(sh("until [ -e /tmp/runs ]; do sleep 0.1; done"), check=True)
+
+        with stopped_api_server(cluster):
+            between = threads.submit(idle.exec, sh(script))
+            reading = threads.submit(idle.files.read, "/tmp/work")
+            time.sleep(90 - API_SERVER_START_SECONDS)
+            assert not any(call.done() for call in (during, between, reading))
+
+        assert (during.result().stdout, between.result().stdout) == ("work\nran\n", "work\nran\n")
+        assert [reading.result(), busy.files.read("/tmp/work")] == ["work\n", "work\n"]
+    assert caplog.text.count("Commands and file calls wait") == 1

@@ -57,17 +57,17 @@ def cases(api, client, single_use, options):
     folders = count()
     with client.open(IMAGE, **fields) as box:
         same = single_use.get(box.name)
-        yield "true", lambda: box.exec(["true"], check=True), lambda: official_exec(api, box), options.pairs, 0.25
+        yield "true", lambda: box.exec(["true"], check=True), lambda: official_exec(api, box), options.pairs, 0.5
         yield (
-            "true, without a timeout",
-            lambda: box.exec(["true"], timeout=None, check=True),
+            "true, not resumable",
+            lambda: box.exec(["true"], resumable=False, check=True),
             lambda: official_exec(api, box),
             options.pairs,
-            0.5,
+            0.25,
         )
         yield (
             "true, with user=",
-            lambda: box.exec(["true"], user="nobody", check=True),
+            lambda: box.exec(["true"], user="nobody", resumable=False, check=True),
             lambda: official_exec(api, box),
             options.pairs,
             0.3,
@@ -88,7 +88,7 @@ def cases(api, client, single_use, options):
     with client.open(IMAGE, runtime_class_name="gvisor", **fields) as safe:
         yield (
             "true, under gVisor",
-            lambda: safe.exec(["true"], check=True),
+            lambda: safe.exec(["true"], resumable=False, check=True),
             lambda: official_exec(api, safe),
             options.pairs,
             0.8,

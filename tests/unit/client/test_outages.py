@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from sandberth import Forbidden
+from sandberth import Forbidden, Unreachable
 from tests.support.virtualtime import in_virtual_time
 from tests.unit.client.virtual_plane import VirtualPlane, now, wall_s
 
@@ -116,3 +116,64 @@ async def test_client_does_not_warn_of_a_sandbox_that_was_deleted_or_reached_the
 
     assert len(plane.expired) == 1
     assert said(caplog) == (0, 0)
+
+
+def waits(caplog):
+    return caplog.text.count("for the API server")
+
+
+@pytest.mark.parametrize("down_seconds", [28, 45, 115])
+@in_virtual_time
+async def test_commands_and_file_calls_wait_for_the_api_server_with_one_warning(monkeypatch, caplog, down_seconds):
+    plane = VirtualPlane(monkeypatch)
+    async with plane.client() as client:
+        sandbox = await client.create(**FIELDS)
+        restart = asyncio.create_task(plane.restart(down_seconds, denying_seconds=4))
+
+        # Some of them wait in the Sandbox's queue, for longer than their timeout.
+        commands = [sandbox.exec(["true"]) for _ in range(25)]
+        content, *results = await asyncio.gather(sandbox.files.read("file"), *commands)
+        await restart
+
+    assert (content, [result.exit_code for result in results]) == ("", [0] * 25)
+    assert waits(caplog) == 1
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+@pytest.mark.parametrize(("options", "seconds"), [({}, 120), ({"reconnect_timeout": 8}, 8)])
+@in_virtual_time
+async def test_commands_give_up_after_the_reconnect_timeout_even_in_a_queue(monkeypatch, options, seconds, is_silent):
+    plane = VirtualPlane(monkeypatch)
+    async with plane.client(**options) as client:
+        sandbox = await client.create(**FIELDS)
+        plane.is_down = not is_silent
+        plane.seconds["get pod"] = 1000
+        began_at = now()
+
+        errors = await asyncio.gather(*(sandbox.exec(["true"]) for _ in range(25)), return_exceptions=True)
+
+        assert {type(error) for error in errors} == {Unreachable}
+        assert seconds <= now() - began_at < seconds + 4
+        assert plane.requests["exec"] == 0
+
+
+@in_virtual_time
+async def test_past_outage_does_not_count_for_a_later_command(monkeypatch, caplog):
+    plane = VirtualPlane(monkeypatch)
+    async with plane.client(reconnect_timeout=0) as client:
+        sandbox = await client.create(**FIELDS)
+        plane.is_down = True
+        with pytest.raises(Unreachable, match="reconnect_timeout of 0 s"):
+            await sandbox.exec(["true"])
+        plane.is_down = False
+        plane.seconds["get pod"] = 3
+        await asyncio.sleep(60)
+
+        assert (await sandbox.exec(["true"])).exit_code == 0
+    assert waits(caplog) == 0
+
+
+@pytest.mark.parametrize("seconds", [-1, None, float("inf"), float("nan"), "5"])
+def test_invalid_reconnect_timeout_is_rejected(monkeypatch, seconds):
+    with pytest.raises(ValueError, match="reconnect_timeout"):
+        VirtualPlane(monkeypatch).client(reconnect_timeout=seconds)

@@ -8,7 +8,8 @@ container, where nothing is installed.
 One `exec` from start to end:
 
 1. `execution.py` waits for a turn (`queues.py`), and takes an idle shell (`shells.py`) or opens one (`containers.py`).
-   The shell prepares, and tells its process ID. Nothing has run yet, so this can be repeated.
+   The shell prepares, and tells its process ID. Nothing has run yet, so this can be repeated, and it waits for an API
+   server that is down (`patience.py`).
 2. `wrapped.py` sends the script that `wrapper.py` has built. `reuse.sh` gives the command pipes of its own, and
    `wrapper.sh` prints a start report on stdout and stderr, and starts it. Its timeout counts from here (`timeouts.py`).
 3. Only now does the client send input (`inputs.py`), unless that was small enough to be part of the script. Output
@@ -32,8 +33,8 @@ The processes in the container, with one relay, tee, sender and storer for each 
     keeper      holds the files open, as they have no names
     follower    a new shell that takes the place of a lost connection
 
-Only a resumable command stores its output: an `exec` with no timeout or one above a minute, or with `resumable=True`,
-in a container that has a disk for it (`storage.py`). For any other, the relay writes to the connection itself.
+Only a resumable command stores its output: an `exec` without `resumable=False`, in a container that has a disk for it
+(`storage.py`). For any other, the relay writes to the connection itself.
 
 A resumable command whose connection is lost after step 3:
 
@@ -47,9 +48,9 @@ A resumable command whose connection is lost after step 3:
    and its connection have ended.
 
 The client gives a command up if it is not resumable, if it still needs input, if the files were full, or after 120 s
-without progress. `supervising.py` then tries to kill it (`killing.py`, `kill.sh`), and raises ExecInterrupted with the
-output so far. It is never run again. The timeout keeps running during an outage, but a command that ended in time has
-its result.
+without progress, and at the latest 120 s after its timeout. `supervising.py` then tries to kill it (`killing.py`,
+`kill.sh`), and raises ExecInterrupted with the output so far, or WrapperKilled if no connection is to blame. It is
+never run again. The timeout keeps running during an outage, but a command that ended in time has its result.
 
 If a resumable command loses its connection before the start report, the follower finds out whether it has started
 (`notes.sh`). If not, it never will, and `execution.py` sends it again, up to four times.

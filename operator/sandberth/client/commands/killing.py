@@ -5,7 +5,6 @@ import asyncio
 from sandberth.client.commands.arguments import KillScope
 from sandberth.client.commands.containers import SCRIPT_SECONDS, Container
 from sandberth.client.commands.reports import Reports
-from sandberth.client.commands.resuming import RECONNECT_SECONDS
 from sandberth.client.commands.wrapper import DONE, HAS_ENDED, Preparation, Wrapper
 
 
@@ -15,11 +14,16 @@ class Killer:
         self._wrapper = wrapped
         self._shell_preparation = preparation
         self._reports = reports
-        self._task: asyncio.Task[bytes] | None = None
+        self._task: asyncio.Task[bytes | None] | None = None
 
     @property
     def has_started(self) -> bool:
         return self._task is not None
+
+    @property
+    def has_reached_container(self) -> bool:
+        """Whether the script of `kill` has run, even if something in the container has killed it too."""
+        return self._task is not None and self._task.done() and self._task.result() is not None
 
     @property
     def knows_wrapper_pid(self) -> bool:
@@ -41,7 +45,9 @@ class Killer:
             return None
         scope = self._wrapper.command.kill
         script = self._wrapper.kill_script(self._preparation, scope, is_timeout=True, command_pid=start.pid)
-        seconds = RECONNECT_SECONDS if self._preparation.stores_output else SCRIPT_SECONDS
+        seconds = SCRIPT_SECONDS
+        if self._preparation.stores_output:
+            seconds = max(seconds, self._container.sockets.requests.outages.reconnect_seconds)
         answer = await self._container.run_script(script, seconds)
         if answer == HAS_ENDED:
             return None

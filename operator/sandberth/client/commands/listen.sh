@@ -6,9 +6,14 @@ sb_start_listener() {
   trap '' $sb_signals PIPE
   sb_sink=/dev/null
   [ "$sb_stdin" != frames ] || { sb_open_pipe || exit; sb_sink=/proc/self/fd/3; }
-  # A background job gets /dev/null as its input, so the connection is passed to it as 5.
-  sb_spawn 5 1 sb_listen 5<&0 >$sb_sink
+  # A background job gets /dev/null as its input, so the connection is passed to it as 3. Redirecting the call itself
+  # would leave the listener a hidden copy of stdout, and the client would never see the end of a killed wrapper.
+  exec 5>$sb_sink 3<&0
+  sb_spawn 3 5 sb_listen
   sb_listener=$!
+  exec 3<&-
+  [ "$sb_stdin" != frames ] || exec 3</proc/self/fd/5
+  exec 5>&-
   if [ "$sb_stdin" = frames ]; then
     (exec >/dev/null 2>&1 3<&- 4>&- 7>&- 8>&- 9>&-; sb_send_pulses) &
     sb_pulse=$!
@@ -57,6 +62,7 @@ sb_send_pulses() {
     # A code above 128 means that a signal has interrupted the wait. Any other failure means that sleep does not work.
     [ -n "$sb_stops" ] || wait $! || [ $? -gt 128 ] || break
     [ -z "$sb_stops" ] || break
+    [ -e /proc/$$/fd/0 ] || break # The wrapper was killed, and this process would keep its stream open.
     sb_report pulse
   done
   kill -s KILL $!

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from weakref import WeakValueDictionary
 
 from sandberth.client.errors import ExecError
+from sandberth.client.outages import Outages
 
 COMMANDS_AT_ONCE = 10
 
@@ -20,11 +21,11 @@ class CommandQueue:
         self._last_release_at = 0.0
 
     @asynccontextmanager
-    async def slot(self, program: str, max_stall_seconds: float) -> AsyncIterator[None]:
+    async def slot(self, program: str, max_stall_seconds: float, outages: Outages) -> AsyncIterator[None]:
         """Wait for a turn. Raises ExecError if no other command ends for `max_stall_seconds`."""
         loop = asyncio.get_running_loop()
         try:
-            await self._acquire(max_stall_seconds)
+            await self._acquire(max_stall_seconds, outages)
         except TimeoutError:
             raise ExecError(
                 f"{program} did not start: {self._limit} other commands have been running in the Sandbox for "
@@ -36,7 +37,7 @@ class CommandQueue:
             self._last_release_at = loop.time()
             self._slots.release()
 
-    async def _acquire(self, max_stall_seconds: float) -> None:
+    async def _acquire(self, max_stall_seconds: float, outages: Outages) -> None:
         """Take a slot. Raises TimeoutError at a deadline that is extended whenever a slot is released.
 
         Timing out and trying again would lose the place in the queue. So there is only one wait, and a separate timer
@@ -49,7 +50,10 @@ class CommandQueue:
 
         def check_progress() -> None:
             nonlocal timer
-            deadline = max(began_at, self._last_release_at) + max_stall_seconds
+            stalled_at = max(began_at, self._last_release_at)
+            # The commands ahead cannot end during an outage, so this one waits for the API server as they do.
+            excused_until = min(outages.failed_at, stalled_at + outages.reconnect_seconds)
+            deadline = max(stalled_at, excused_until) + max_stall_seconds
             if deadline > loop.time():
                 timer = loop.call_at(deadline, check_progress)
             else:

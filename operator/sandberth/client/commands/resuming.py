@@ -12,9 +12,6 @@ from sandberth.client.commands.wrapper import WITHDRAWN, Wrapper
 from sandberth.client.errors import ExecError, ExecInterrupted
 from sandberth.kube.api.retries import backoff_seconds
 
-# Counted from the first lost connection since the last progress. It does not follow the period of keep-alive, because
-# a dead node looks like a broken connection, and its commands would hang for half an hour.
-RECONNECT_SECONDS = 120.0
 # A command may print nothing for hours, so a connection that lasts this long counts as progress, as output does.
 _MIN_STABLE_SECONDS = 5.0
 _MAX_FAILED_FOLLOWERS = 2  # One failure proves nothing, because Kubernetes can drop a follower's last output.
@@ -29,6 +26,8 @@ class Resumer:
     def __init__(self, container: Container, wrapped: Wrapper, shell: Shell) -> None:
         self.shell = shell  # The command's own shell, and later its newest follower.
         self.is_withdrawn = False
+        self.has_wrapper_died = False  # The node has reported a failure of the command's own shell.
+        self.has_connection_failed = False  # A stream has ended, and not because of its shell.
         self._container = container
         self._wrapper = wrapped
         self._own_shell = shell
@@ -48,19 +47,24 @@ class Resumer:
         self._attempts = 0
 
     def record_status(self, content: bytes) -> None:
-        """Take note of how a follower has ended."""
-        if self.shell is self._own_shell:
-            return
+        """Take note of how the command's own shell or a follower has ended, without an end report."""
         try:
             exit_code = channels.exit_code_of(content)
         except ExecError:
-            return  # Kubernetes has ended the stream, which is not the follower's failure.
-        if exit_code == _KILLED:
-            return  # A follower kills itself when its input ends, which says nothing about the stored output.
-        if exit_code == WITHDRAWN:
+            self.record_break()  # Kubernetes has ended the stream, which is not the shell's failure.
+            return
+        if exit_code == 0:
+            self.record_break()  # Neither kind of shell ends like this, but a restarting kubelet reports it.
+        elif self.shell is self._own_shell:
+            self.has_wrapper_died = True
+        elif exit_code == WITHDRAWN:
             self.is_withdrawn = True
-        elif exit_code != 0:  # A follower never exits with 0, but a restarting kubelet reports that.
+        # A follower kills itself when its input ends, which says nothing about the stored output.
+        elif exit_code != _KILLED:
             self._failed_followers += 1
+
+    def record_break(self) -> None:
+        self.has_connection_failed = True
 
     async def reconnect(self) -> None:
         """Replace `shell` with a new follower. Raises SandberthError if that fails for too long."""
@@ -86,15 +90,17 @@ class Resumer:
     async def _back_off(self) -> float:
         """Wait until the next attempt is due, and return the seconds that remain for it."""
         now = asyncio.get_running_loop().time()
+        # This counts from the first lost connection since the last progress.
+        reconnect_seconds = self._container.sockets.requests.outages.reconnect_seconds
         was_stable = now - self._connected_at >= _MIN_STABLE_SECONDS
         if self._attempts == 0 or was_stable:
             self._attempts = 1
-            self._gives_up_at = now + RECONNECT_SECONDS
-            return RECONNECT_SECONDS
+            self._gives_up_at = now + reconnect_seconds
+            return reconnect_seconds
         delay_seconds = backoff_seconds(self._attempts, first_seconds=0.1, max_seconds=2.0)
         remaining_seconds = self._gives_up_at - now - delay_seconds
         if remaining_seconds <= 0:
-            raise ExecInterrupted(f"every new connection broke too, for {RECONNECT_SECONDS:g} s")
+            raise ExecInterrupted(f"every new connection broke too, for {reconnect_seconds:g} s")
         self._attempts += 1
         await asyncio.sleep(delay_seconds)
         return remaining_seconds

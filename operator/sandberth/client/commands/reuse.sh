@@ -138,8 +138,10 @@ sb_await_output() {
 # Waits until the client has read the end report, and exits.
 sb_retire() {
   [ -n "$sb_leftovers" ] || sb_close_output
+  sb_exit_code=0
   if [ -n "$sb_listener" ]; then
-    wait $sb_listener
+    # If the end report was lost with the killed helpers, the client would take 0 for a restart of the kubelet.
+    wait $sb_listener || [ $? != 137 ] || sb_exit_code=137
   elif [ "$sb_stdin" = raw ]; then
     cat >/dev/null 4>&- 6>&- # Input that the command has not read would block the connection.
   else
@@ -156,7 +158,7 @@ sb_retire() {
   fi
   exec 2>/dev/null 4>&- 6>&-
   wait
-  exit 0
+  exit $sb_exit_code
 }
 
 # Runs the command in "$@". Returns only if the shell can run another one.

@@ -8,7 +8,7 @@ from sandberth.client.commands.killing import Killer
 from sandberth.client.commands.reservations import reserves_cpu
 from sandberth.client.commands.state import OutOfMemory, ProcessState
 from sandberth.client.commands.timeouts import Timer
-from sandberth.client.errors import ExecError, ExecInterrupted, ExecTimeout, SandboxEnded
+from sandberth.client.errors import ExecError, ExecInterrupted, ExecTimeout, SandboxEnded, WrapperKilled
 
 # The exit codes for SIGKILL and SIGTERM. They may mean that the whole container has ended, not only the command.
 _SIGNAL_EXIT_CODES = frozenset({137, 143})
@@ -42,8 +42,13 @@ class Supervisor:
         await self.timer.stop()
         self._state.finish(exit_code, out_of_memory)
 
-    async def interrupt(self, symptom: str, kill_seconds: float = SCRIPT_SECONDS) -> NoReturn:
-        """Kill a command whose result is unknown, and raise its error."""
+    async def interrupt(
+        self, symptom: str, kill_seconds: float = SCRIPT_SECONDS, *, has_wrapper_failed: bool = False
+    ) -> NoReturn:
+        """Kill a command whose result is unknown, and raise its error.
+
+        `has_wrapper_failed` says that the result is missing because of the wrapper, and not of a connection.
+        """
         await self.timer.stop()
         if self._container is None:
             self._state.fail(ExecInterrupted(symptom))
@@ -52,7 +57,10 @@ class Supervisor:
         # If the command could be killed, its container is still running, so do not wait for the container's status to
         # show an exit.
         ended = await self._container.ended_error(self._state.program, wait=not killed)
-        self._state.fail(ended or ExecInterrupted.with_fate(symptom, killed=killed))
+        # A node that shuts down kills the wrapper too, long before a status shows it. But it runs no kill script.
+        is_container_running = self._killer is not None and self._killer.has_reached_container
+        error_class = WrapperKilled if has_wrapper_failed and is_container_running else ExecInterrupted
+        self._state.fail(ended or error_class.with_fate(symptom, killed=killed))
 
     async def raise_if_timed_out(self) -> None:
         if error := await self.timer.error():

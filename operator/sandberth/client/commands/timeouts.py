@@ -42,6 +42,9 @@ class Timer:
     def has_expired(self) -> bool:
         return self._expiry is not None
 
+    def had_expired_at(self, moment: float) -> bool:
+        return self._alarm is not None and self._alarm.when() < moment
+
     @property
     def has_killed(self) -> bool:
         return isinstance(self._error, ExecTimeout) and self._error.killed

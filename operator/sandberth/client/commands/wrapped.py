@@ -1,13 +1,15 @@
 """Drives a command that runs in the wrapper. `__init__.py` explains the protocol."""
 
 import asyncio
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from typing import NoReturn
 
 from sandberth.client import channels
 from sandberth.client.commands import frames, wrapper
 from sandberth.client.commands.connections import Break, Chunk, ExecConnection, FinalStatus
-from sandberth.client.commands.containers import Container, NoShell
+from sandberth.client.commands.containers import SCRIPT_SECONDS, Container, NoShell
 from sandberth.client.commands.inputs import InputWriter
 from sandberth.client.commands.killing import Killer
 from sandberth.client.commands.reports import End, Reports, StartReport
@@ -44,6 +46,10 @@ class WrappedDriver:
 
         Raises NoShell, CwdUnavailable, UserUnavailable and Withdrawn.
         """
+        async with self._until_deadline():
+            await self._start()
+
+    async def _start(self) -> None:
         seconds = self._container.sockets.requests.timeout_seconds
         try:
             if not self._wrapper.command.tty:
@@ -53,27 +59,67 @@ class WrappedDriver:
         except ExecTimeout:
             raise  # This is a TimeoutError too, but the command has run.
         except TimeoutError:
+            self._resumer.record_break()
             await self._resume_or_fail(f"the node did not start {self.state.program} within {seconds:g} s")
             start = await self._read_until_start(None)
         self._connection.socket.confirm_sent()
         if self.state.is_over:
             return
         if self._has_lost_connection and self._awaits_input:
-            await self._supervisor.interrupt(self._first_symptom)
+            await self._interrupt(self._first_symptom)
         self._connection.socket.has_pulse = self.input.sends_frames
         # If a follower has brought the start report, the command has been running for a while.
         elapsed_seconds = self._resumer.shell.preparation.uptime_seconds - start.uptime_seconds
         self._supervisor.timer.start(max(elapsed_seconds, 0.0))
 
     async def read(self) -> None:
-        if self._reports.end is not None:  # The read that got the end report was cancelled.
+        async with self._until_deadline():
+            if self._reports.end is not None:  # The read that got the end report was cancelled.
+                await self._finish(self._reports.end)
+                return
+            async with self._supervisor.time_limit():
+                await self._receive(None)
+
+    @asynccontextmanager
+    async def _until_deadline(self) -> AsyncIterator[None]:
+        """End a wait at the command's deadline.
+
+        The timeout alone ends only a command that still runs. One that has stopped a relay and exited, or whose
+        leftovers kill each follower, would keep its caller waiting for ever.
+        """
+        deadline = self._container.deadline
+        deadline.resume()
+        limit = asyncio.timeout_at(deadline.gives_up_at)
+        try:
+            async with limit:
+                yield
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            await self._give_up()
+        finally:
+            deadline.pause()
+
+    async def _give_up(self) -> None:
+        if self.state.is_over:
+            return
+        if self._reports.end is not None:  # Only the cleanup is late.
             await self._finish(self._reports.end)
             return
-        async with self._supervisor.time_limit():
-            await self._receive(None)
+        # If the connections have worked all along, only the wrapper can have withheld the result.
+        was_heard_after_timeout = self._supervisor.timer.had_expired_at(self._connection.socket.heard_at)
+        is_connected = was_heard_after_timeout and not self._resumer.has_connection_failed
+        has_wrapper_failed = self._resumer.has_wrapper_died or is_connected
+        cause = self._first_symptom or "its connection is silent, or a process has stopped the helpers around it"
+        symptom = f"{self.state.program} has no result long after its timeout: {cause}"
+        await self._supervisor.interrupt(symptom, has_wrapper_failed=has_wrapper_failed)
+
+    async def _interrupt(self, symptom: str, kill_seconds: float = SCRIPT_SECONDS) -> NoReturn:
+        await self._supervisor.interrupt(symptom, kill_seconds, has_wrapper_failed=self._resumer.has_wrapper_died)
 
     async def abandon(self) -> None:
         """Kill the command unless it has ended."""
+        self._container.deadline.resume()
         try:
             await self._supervisor.timer.stop()
             if self.state.is_over or self._supervisor.timer.has_killed or self._wrapper.command.is_probe:
@@ -129,6 +175,7 @@ class WrappedDriver:
             case FinalStatus(content):
                 await self._handle_status(content)
             case Break(symptom):
+                self._resumer.record_break()
                 await self._resume_or_fail(symptom)
 
     async def _handle_output(self, chunk: Chunk) -> None:
@@ -161,18 +208,18 @@ class WrappedDriver:
         await self._supervisor.raise_if_timed_out()
         self._first_symptom = self._first_symptom or symptom
         if not self._shell.preparation.stores_output:
-            await self._supervisor.interrupt(self._first_symptom)
+            await self._interrupt(self._first_symptom)
         # A follower cannot carry input, so a started command that needs more is lost. If it is unknown whether the
         # command has started, a follower finds out: `start` then either raises Withdrawn or gives up.
         if self._reports.start is not None and self._awaits_input:
-            await self._supervisor.interrupt(self._first_symptom)
+            await self._interrupt(self._first_symptom)
         if self._resumer.has_found_no_result:
-            await self._supervisor.interrupt(f"{self._first_symptom}, and no result was stored")
+            await self._interrupt(f"{self._first_symptom}, and no result was stored")
         try:
             await self._resumer.reconnect()
         except SandberthError as error:
             message = f"{self._first_symptom}, and the client could not get back to it ({error})"
-            await self._supervisor.interrupt(message, _LAST_KILL_SECONDS)
+            await self._interrupt(message, _LAST_KILL_SECONDS)
 
     async def _finish(self, end: End) -> None:
         start = self._reports.start
@@ -181,6 +228,10 @@ class WrappedDriver:
             # The command has ended before the timer could kill it, so what it has left is still running.
             killed = await self._killer.kill(self._wrapper.command.kill)
             self.state.fail(await self._supervisor.timeout_error(killed=killed))
+        # The wrapper always says why it does not start a command. So a relay was killed while it held the report.
+        if start is None and not self._reports.output_before_start:
+            symptom = f"{self.state.program} has no result, because a process around it was killed as it started"
+            await self._supervisor.interrupt(symptom, has_wrapper_failed=True)
         await self._release(end)
         if start is None:
             message = f"{self.state.program} did not start: {self._reports.output_before_start}"

@@ -12,6 +12,7 @@ distinction is needed, because one of the two must arrive.
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from math import inf
 from typing import Any
 
 import aiohttp
@@ -35,6 +36,7 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.has_pulse = False
+        self.heard_at = -inf  # When the last message or pong arrived.
         self._transport: asyncio.Transport | None = None
         self._sent_messages = 0
         self._sent_pings = 0
@@ -75,6 +77,7 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
                 cause = ConnectionError(f"the API server has not answered for {_SILENT_PINGS * PING_SECONDS:g} s")
                 return WSMessage(WSMsgType.ERROR, cause, None)
             self._silent_pings = 0
+            self.heard_at = asyncio.get_running_loop().time()
             if message.type is WSMsgType.PONG:
                 self._is_pong_due = False
                 self._is_all_confirmed |= message.data == b"%d" % self._sent_messages

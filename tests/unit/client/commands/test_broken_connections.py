@@ -206,18 +206,28 @@ async def test_command_that_arrives_late_does_not_run_once_it_was_sent_again(nod
     assert (tmp_path / "runs").read_text() == "ran\n"
 
 
-async def test_short_command_is_killed_after_a_lost_connection_and_the_error_has_its_output(node, sandbox, tmp_path):
-    running = await run_until_the_gate(sandbox.exec(sh(f"echo $$; sleep 0.2; {GATE}")), tmp_path)
+async def test_default_command_survives_a_lost_connection(node, sandbox, tmp_path):
+    running = await run_until_the_gate(sandbox.exec(sh(f"{GATE}; echo finished")), tmp_path)
+
+    node.relay.disconnect()
+    (tmp_path / "go").touch()
+
+    assert (await running).stdout == "finished\n"
+
+
+async def test_command_that_is_not_resumable_is_killed_after_a_lost_connection(node, sandbox, tmp_path):
+    running = await run_until_the_gate(sandbox.exec(sh(f"echo $$; sleep 0.2; {GATE}"), resumable=False), tmp_path)
 
     node.relay.disconnect()
 
     with pytest.raises(ExecInterrupted, match="it was killed") as raised:
         await running
+    assert type(raised.value) is ExecInterrupted
     assert not is_alive(raised.value.stdout)
 
 
 async def test_client_gives_up_with_the_output_so_far_if_it_cannot_reconnect(node, sandbox, tmp_path, monkeypatch):
-    monkeypatch.setattr(resuming, "RECONNECT_SECONDS", 0.5)
+    monkeypatch.setattr(node.client.api.outages, "reconnect_seconds", 0.5)
     open_shell = containers.Container.open_shell
 
     async def unreachable(*arguments):
@@ -282,7 +292,7 @@ async def test_long_command_survives_followers_that_lose_only_their_input(node, 
 
 @in_dash_only
 async def test_client_gives_up_if_every_follower_loses_its_input(node, sandbox, tmp_path, monkeypatch):
-    monkeypatch.setattr(resuming, "RECONNECT_SECONDS", 2.0)
+    monkeypatch.setattr(node.client.api.outages, "reconnect_seconds", 2.0)
     running = await run_until_the_gate(sandbox.exec(sh(GATE), timeout=20, resumable=True), tmp_path)
 
     end_input_of_followers(node, 1000)
@@ -408,7 +418,7 @@ async def test_client_backs_off_and_gives_up_if_every_new_connection_is_cut(node
             return False
         return True
 
-    monkeypatch.setattr(resuming, "RECONNECT_SECONDS", 2.0)
+    monkeypatch.setattr(node.client.api.outages, "reconnect_seconds", 2.0)
     running = await run_until_the_gate(sandbox.exec(sh(GATE), timeout=20, resumable=True), tmp_path)
     node.before_input = cut_followers
     node.relay.disconnect()
@@ -423,7 +433,7 @@ async def test_client_backs_off_and_gives_up_if_every_new_connection_is_cut(node
 async def test_progress_restarts_the_time_for_reconnecting(
     node, sandbox, tmp_path, monkeypatch, *, step, stable_seconds
 ):
-    monkeypatch.setattr(resuming, "RECONNECT_SECONDS", 3.0)
+    monkeypatch.setattr(node.client.api.outages, "reconnect_seconds", 3.0)
     monkeypatch.setattr(resuming, "_MIN_STABLE_SECONDS", stable_seconds)
     script = f"touch waiting; until [ -e go ]; do {step}; sleep 0.1; done"
     running = await run_until_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)

@@ -36,7 +36,9 @@ async def sandbox(server: ScriptedServer, monkeypatch: pytest.MonkeyPatch, reque
     # After a failed exec, the client waits for the Sandbox's status to show the cause. The fake status never
     # changes, so skip that wait.
     monkeypatch.setattr(containers, "_STATUS_SECONDS", 0)
-    async with AsyncClient(access=server.access, request_timeout=request_timeout) as client:
+    async with AsyncClient(
+        access=server.access, request_timeout=request_timeout, reconnect_timeout=request_timeout
+    ) as client:
         server.answer(a_sandbox(phase="Running")).answer(a_pod())
         yield await client.get("box")
 
