@@ -4,6 +4,7 @@ import asyncio
 import os
 import runpy
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from deepagents.backends import LocalShellBackend
@@ -12,7 +13,7 @@ from langchain_core.messages import AIMessage, ToolMessage
 from langchain_core.outputs import ChatGeneration, ChatResult
 from langchain_tests import integration_tests
 
-from sandberth import Client
+from sandberth import Client, ExecInterrupted, ExecTimeout, SandboxEnded, SandboxError, Unreachable
 from sandberth.frameworks.deepagents import SandberthBackend
 
 EXAMPLE = Path(__file__).parents[3] / "docs/examples/deepagents/agent.py"
@@ -115,17 +116,53 @@ def test_deepagents_backend_downloads_a_file_of_70_megabytes(opened):
     assert (response.error, len(response.content)) == (None, 70_000_000)
 
 
-def test_deepagents_backend_returns_errors_for_a_command_and_for_each_file_if_the_sandbox_is_gone():
+CALLS = {
+    "execute": lambda backend: backend.execute("true"),
+    "aexecute": lambda backend: asyncio.run(backend.aexecute("true")),
+    "ls": lambda backend: backend.ls("/"),
+    "upload": lambda backend: backend.upload_files([("/a", b"")]),
+    "download": lambda backend: backend.download_files(["/a"]),
+}
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_deepagents_backend_raises_if_the_sandbox_is_gone(call):
     with Client() as client:
         sandbox = client.create(image=os.environ["SANDBOX_IMAGE"], cpu="10m", memory="16Mi", suspended=True)
         sandbox.delete()
-        backend = SandberthBackend(sandbox)
 
-        response = backend.execute("true")
-        files = [*backend.upload_files([("/a", b""), ("/b", b"")]), *backend.download_files(["/a", "/b"])]
+        with pytest.raises(SandboxError, match=sandbox.name):
+            CALLS[call](SandberthBackend(sandbox))
 
-    assert (response.exit_code, sandbox.name in response.output) == (1, True)
-    assert [sandbox.name in each.error for each in files] == [True] * 4
+
+def backend_that_fails_with(error):
+    files = Mock(write=Mock(side_effect=error), read_bytes=Mock(side_effect=error))
+    return SandberthBackend(Mock(exec=Mock(side_effect=error), call_async=AsyncMock(side_effect=error), files=files))
+
+
+@pytest.mark.parametrize("call", CALLS)
+@pytest.mark.parametrize("error", [SandboxEnded("team", "box", "ended"), Unreachable("GET", "/", TimeoutError())])
+def test_deepagents_backend_raises_if_a_failed_call_has_lost_its_sandbox_or_the_api_server(call, error):
+    with pytest.raises(type(error)):
+        CALLS[call](backend_that_fails_with(error))
+
+
+@pytest.mark.parametrize("error", [ExecInterrupted("the connection broke"), ExecTimeout(("sh",), 1, killed=True)])
+def test_deepagents_backend_never_takes_a_failed_call_for_an_empty_folder_or_a_missing_file(error):
+    backend = backend_that_fails_with(error)
+
+    results = [
+        backend.ls("/a"),
+        asyncio.run(backend.als("/a")),
+        backend.delete("/a"),
+        asyncio.run(backend.adelete("/a")),
+        backend.read("/a"),
+        backend.glob("*", "/a"),
+        backend.grep("word", "/a"),
+    ]
+
+    assert [str(error) in result.error for result in results] == [True] * len(results)
+    assert str(error) in backend.execute("true").output
 
 
 class ScriptedModel(GenericFakeChatModel):
