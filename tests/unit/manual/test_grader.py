@@ -1,0 +1,70 @@
+"""Runs the grader of the Python guide on local processes. Only a failure of the cluster may raise."""
+
+import asyncio
+import sys
+from unittest.mock import Mock
+
+import pytest
+
+from sandberth import (
+    Client,
+    ExecInterrupted,
+    ExecResult,
+    ExecTimeout,
+    SandboxEnded,
+    SandboxFailed,
+    Unreachable,
+)
+from tests.support.grader import RIGHT, grader_of_the_guide
+from tests.unit.client.local_node import LocalNode, local_sandbox
+
+PROGRAMS = {
+    "right": (RIGHT, True),
+    "too long for an argument": (f"# {'x' * 200_000}\n{RIGHT}", True),
+    "wrong": ("print(41)", False),
+    "empty": ("", False),
+    "not text": ("\0\ud800", False),
+    "endless output": ("while True: print('x' * 10_000)", False),
+    "kills its group": ("import os; os.killpg(0, 9)", False),
+    "kills its parent": ("import os; os.kill(os.getppid(), 9)", False),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
+async def test_grader_gives_a_verdict_on_any_program_text(tmp_path):
+    grade = grader_of_the_guide(tmp_path)
+    node = LocalNode(["sh"], tmp_path)
+
+    def grade_all():
+        with Client(access=node.client.api.access) as client:
+            sandbox = client.get("box")
+            return {name: grade(sandbox, program) for name, (program, _) in PROGRAMS.items()}
+
+    async with local_sandbox(node):
+        verdicts = await asyncio.to_thread(grade_all)
+
+    assert verdicts == {name: is_right for name, (_, is_right) in PROGRAMS.items()}
+
+
+@pytest.mark.parametrize("error", [ExecTimeout(("python3",), 10, killed=True), SandboxEnded("team", "box", "ended")])
+def test_grader_fails_a_program_that_is_too_slow_or_ends_its_container(error):
+    assert grader_of_the_guide()(Mock(exec=Mock(side_effect=error)), RIGHT) is False
+
+
+@pytest.mark.parametrize(
+    ("outcome", "raised"),
+    [
+        (ExecInterrupted("the connection broke"), ExecInterrupted),
+        (Unreachable("GET", "/", TimeoutError()), Unreachable),
+        (SandboxEnded("team", "box", "ended"), SandboxFailed),
+        (ExecResult(("python3",), 137, b"", b"", out_of_memory="node"), RuntimeError),
+    ],
+    ids=["broken connection", "outage", "eviction", "node out of memory"],
+)
+def test_grader_raises_if_the_cluster_fails(outcome, raised):
+    eviction = SandboxFailed("team", "box", "failed", reason="Evicted")
+    sandbox = Mock(exec=Mock(side_effect=[outcome]), wait_exit=Mock(side_effect=eviction))
+
+    with pytest.raises(raised):
+        grader_of_the_guide()(sandbox, RIGHT)
