@@ -183,7 +183,8 @@ def test_command_can_neither_find_nor_delete_its_stored_output(cluster, client, 
     ):
         witness.exec(sh("find /tmp /var/tmp -mindepth 1 -delete"))
         running = threads.submit(through_relay.get(witness.name).exec, sh(script), user=user, timeout=120)
-        witness.exec(sh("until [ -e /dev/shm/waiting ]; do sleep 0.1; done"))
+        # The search could otherwise find the folder in which this command briefly prepares its own files.
+        witness.exec(sh("until [ -e /dev/shm/waiting ]; do sleep 0.1; done"), resumable=False)
 
         relay.disconnect()
         witness.exec(["touch", "/dev/shm/go"])
