@@ -5,5 +5,6 @@ resources:
 - namespace.yaml
 - limitrange.yaml
 - client.yaml
+- secrets.yaml
 - node-policy.yaml
 - pool.yaml
