@@ -63,4 +63,5 @@ The other files:
     handover.py     passes variables to a command with a terminal
     podspec.py      reads what the wrapper must know from the Pod's spec
     state.py        holds the unread output and the result
+    variables.py    restores the variables that a further shell would change
 """

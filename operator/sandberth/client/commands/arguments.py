@@ -14,7 +14,7 @@ User = str | int | None
 KillScope = Literal["all", "group", "foreground"]
 
 # Linux accepts arguments and variables of 128 KiB each, including a final zero, and by default of 2 MiB in total.
-_MAX_WORD_BYTES = 128 * 1024 - 1
+MAX_WORD_BYTES = 128 * 1024 - 1
 _MAX_TOTAL_BYTES = 2 * 2**20
 _OVERHEAD_BYTES = 9  # Linux also counts a final zero byte and an 8-byte pointer for each argument and variable.
 _NOT_A_COMMAND = 'a command is a list of words, such as ["sh", "-c", "echo $HOME"]'
@@ -160,8 +160,8 @@ def _word(argument: str, value: object, *, prefix: str = "") -> str:
     if "\0" in text:
         raise ValueError(f"{argument} contains a zero byte, which Linux cannot pass; use stdin or a file")
     size = _size_bytes(argument, prefix + text)
-    if size > _MAX_WORD_BYTES:
-        raise ValueError(f"{argument} has {size} bytes, and Linux allows {_MAX_WORD_BYTES}; use stdin or a file")
+    if size > MAX_WORD_BYTES:
+        raise ValueError(f"{argument} has {size} bytes, and Linux allows {MAX_WORD_BYTES}; use stdin or a file")
     return text
 
 

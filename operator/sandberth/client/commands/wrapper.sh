@@ -98,7 +98,8 @@ sb_start() {
   [ -z "$sb_env_can_start" ] || for sb_variable in $sb_environment; do
     case ${sb_variable%%=*} in
       # These patterns match a name that a shell variable cannot have, unless it starts with "-" like an option of env.
-      [!A-Za-z_-]* | [!-]*[!A-Za-z0-9_]*) set -- "$(printf %s "$sb_variable" | tr '\001' '\n')" "$@" ;;
+      # The dot keeps a newline at the end of the value.
+      [!A-Za-z_-]* | [!-]*[!A-Za-z0-9_]*) sb_1=$(printf %s. "$sb_variable" | tr '\001' '\n'); set -- "${sb_1%.}" "$@" ;;
     esac
   done 2>/dev/null
   IFS=$sb_separators

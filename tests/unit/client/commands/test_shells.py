@@ -256,6 +256,17 @@ async def test_wait_for_the_output_of_a_background_process_does_not_count_toward
     os.kill(pid, signal.SIGKILL)
 
 
+async def test_detached_program_gets_the_variables_that_a_shell_would_drop_or_change(node, sandbox, tmp_path):
+    node.environment |= {"of.container": "one\n"}
+    env = {"demo-key": "two", "IFS": ":", "program": "three"}
+
+    await sandbox.exec(["cp", "/proc/self/environ", "seen"], env=env, detach=True, check=True)
+
+    seen = tmp_path / "seen"
+    await until(lambda: seen.exists() and seen.read_text())
+    assert set(seen.read_text().split("\0")) >= {"of.container=one\n", "demo-key=two", "IFS=:", "program=three"}
+
+
 async def test_detached_program_does_not_ignore_sigint(sandbox, tmp_path):
     await sandbox.exec(["sh", "-c", "trap ': >caught' INT; kill -s INT $$"], detach=True)
 

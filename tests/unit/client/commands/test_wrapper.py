@@ -47,13 +47,13 @@ async def test_exec_passes_arguments_unchanged_even_if_they_total_more_than_one_
 
 
 async def test_exec_command_gets_only_the_environment_of_the_container_merged_with_the_env_argument(node, sandbox):
-    node.environment |= {"a.b": "one\ntwo", "GONE": "x", "KEPT": "$HOME"}
+    node.environment |= {"a.b": "one\ntwo\n", "GONE": "x", "KEPT": "$HOME"}
     env = {"PATH": "/nowhere", "UID": "5", "c-d": "it's", "GONE": None, "NUMBER": 3}
 
     result = await sandbox.exec([shutil.which("env"), "-0"], env=env)
 
     found = dict(each.split("=", 1) for each in result.stdout.split("\0")[:-1])
-    expected = {"PATH": "/nowhere", "UID": "5", "c-d": "it's", "NUMBER": "3", "a.b": "one\ntwo", "KEPT": "$HOME"}
+    expected = {"PATH": "/nowhere", "UID": "5", "c-d": "it's", "NUMBER": "3", "a.b": "one\ntwo\n", "KEPT": "$HOME"}
     ignored = {"HOME", "PWD", "SHLVL", "_"}
     assert {name: value for name, value in found.items() if name not in ignored} == expected
     assert (await sandbox.exec(["printenv", "PATH"])).stdout == node.environment["PATH"] + "\n"
