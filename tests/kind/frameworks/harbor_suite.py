@@ -130,9 +130,21 @@ def test_variables_of_a_task_stay_text_and_join_those_of_its_compose_file(plan, 
 def test_only_the_variables_that_a_task_spells_out_are_in_its_sandbox(plan, monkeypatch):
     monkeypatch.setenv("MINE", "made-up")
 
-    planned = plan(task=SIZED | {"env": {"KEY": "${MINE}", "MODE": "$5"}})
+    planned = plan(task=SIZED | {"env": {"KEY": "${MINE:-none}", "MODE": "$5", "TAG": "${UNSET:-1}"}})
 
-    assert (planned.fields["env"], planned.services[0].env) == ({"MODE": "$5"}, {"KEY": "made-up"})
+    assert (planned.fields["env"], planned.services[0].env) == ({"MODE": "$5", "TAG": "1"}, {"KEY": "made-up"})
+
+
+@pytest.mark.parametrize("source", ["MINE", "KEY"], ids=["directly", "through task.toml"])
+def test_build_argument_is_rejected_only_if_its_value_comes_from_the_environment(plan, monkeypatch, source):
+    compose = "services: {main: {build: {context: ., args: {TOKEN: '${" + source + ":-1}'}}}}"
+    task = {"env": {"KEY": "${MINE:-1}"}}
+    assert plan(compose, task).builds[0].args == (("TOKEN", "1"),)
+
+    monkeypatch.setenv("MINE", "made-up")
+
+    with pytest.raises(ConfigError, match="takes TOKEN from your environment"):
+        plan(compose, task, accept_differences=True)
 
 
 def test_own_file_is_mounted_as_a_writable_copy_and_log_folders_are_left_to_harbor(plan):
@@ -263,6 +275,11 @@ async def test_command_for_a_user_that_only_docker_could_switch_to_is_a_loss(sta
     assert (await environment.exec("true", user="typo")).return_code == 126
     with pytest.raises(RuntimeRequestError, match="cannot run as root"):
         await environment.exec("true", user="root")
+
+
+async def test_command_with_a_value_that_linux_cannot_pass_is_a_loss(started):
+    with pytest.raises(RuntimeRequestError, match="the variable ARCHIVE has"):
+        await started().exec("true", env={"ARCHIVE": "a" * 140_000})
 
 
 async def run_job(folder, environments):

@@ -8,10 +8,11 @@ from contextlib import suppress
 from typing import Any
 
 from sandberth.client import AsyncSandbox, SandberthError
+from sandberth.client.commands.variables import RESTORE_VARIABLES
 from sandberth.frameworks.evaluations.plan import ONLY_WAITS, Service
 
 _RECORD = "/dev/shm/.sandberth-program"  # noqa: S108 - Every user may write there, and tasks rarely look.
-_RUN_AND_RECORD = f'echo $$ > {_RECORD}; "$@"; echo $$ $? > {_RECORD}'
+_RUN_AND_RECORD = f'echo $$ > {_RECORD}; {RESTORE_VARIABLES}"$@"; echo $$ $? > {_RECORD}'
 # The shell around the program can be killed with it, as by `pkill -f`.
 _PRINT_EXIT_CODE = f'read -r pid code < {_RECORD} || exit 0; [ -d "/proc/$pid" ] || code=${{code:-137}}; echo "$code"'
 # The exit codes after HUP, INT, KILL and TERM. Other signals, such as SEGV, mean that the program has crashed.
