@@ -4,17 +4,20 @@ import json
 import re
 from datetime import UTC, datetime
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
 from sandberth.client.fields import idle_fields, sandbox_body
 from sandberth.frameworks.evaluations.compose import compose_plan
 from sandberth.frameworks.evaluations.plan import ConfigError, Image
-from sandberth.frameworks.evaluations.private import Private, SecretRefusedError, hidden
+from sandberth.frameworks.evaluations.private import Private, SecretRefusedError, create_secret, hidden
 from sandberth.frameworks.evaluations.reserving import as_template
 from sandberth.frameworks.inspect_ai.framework import INSPECT
-from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.errors import ApiError, NotConnected
 from tests.support.inspect_fakes import ACCEPTING, Cluster
+from tests.support.virtualtime import in_virtual_time
+from tests.unit.client.virtual_plane import VirtualPlane
 
 KEY = "made-up-$(A)-key"
 WAITING = {"command": "sleep 9"}
@@ -169,6 +172,20 @@ async def test_refused_secret_fails_the_sample_with_the_refusal_and_its_key_gets
     assert "made-up" not in json.dumps([cluster.created, str(raised.value)])
     assert cluster.requests == ["create suspended", "create secrets"]
     cluster.delete.assert_awaited_once()
+
+
+@in_virtual_time
+async def test_creation_of_a_secret_survives_the_403_of_a_starting_server(monkeypatch):
+    down = NotConnected("POST", "secrets", ConnectionRefusedError())
+    starting = ApiError(403, "Forbidden", 'secrets is forbidden: User "a" cannot create resource')
+    post = AsyncMock(side_effect=[down, starting, {}])
+    async with VirtualPlane(monkeypatch).client() as client:
+        sandbox = await client.create(image="a:1", cpu=1, memory="1Gi", labels={"task": "a"})
+        monkeypatch.setattr(await client.api.connection(), "post", post)
+
+        await create_secret(client, sandbox, {"0": KEY})
+
+    assert post.await_count == 3
 
 
 async def test_secret_whose_first_response_was_lost_counts_as_created(tmp_path):
