@@ -8,7 +8,7 @@ MANUAL = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
 PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md", ROOT / "charts/sandberth/README.md"]
 PAGE_PATH = re.compile(r"\bdocs/[\w/-]+\.md\b")
 CELL_BORDER = re.compile(r"(?<!\\)\|")
-SOURCE_PATH = re.compile(r"(?:[\w-]+/)+\w+\.py\b")
+SOURCE_PATH = re.compile(r"\b(?!tmp/)(?:[\w-]+/)+\w+\.py\b")  # A file in /tmp is one that an example writes.
 
 
 def test_every_manual_page_named_in_source_or_manifests_exists() -> None:
