@@ -38,7 +38,7 @@ def _stored_spelling(text: str) -> str | None:
     return entry if is_valid and len(entry) <= _MAX_NAME_LENGTH else None
 
 
-def _objection(typed: str) -> str:
+def _objection(typed: str) -> str:  # noqa: PLR0911 - one return for each mistake
     """Say why a text is no entry, and what to write instead."""
     if re.search(r"[\s,;]", typed):
         return "is not one name: give each name as an entry of its own"
