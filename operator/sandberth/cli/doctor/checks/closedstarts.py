@@ -23,16 +23,20 @@ def check_closed_starts(installation: Installation, pods: LivePods | Unread) -> 
     """Yield nothing if closed Sandboxes are not in use. Other checks report what could not be read."""
     operator = installation.operator
     policies = installation.network_policies
-    if isinstance(operator, Unread) or isinstance(policies, Unread) or isinstance(pods, Unread):
+    if isinstance(policies, Unread):
         return
-    pod_spec = operator["spec"]["template"]["spec"]
     policy_names = {each["metadata"]["name"] for each in policies}
-    if names.INTERNET_POLICY in policy_names:
+    is_trusting = not isinstance(operator, Unread) and _trusts_policies(operator["spec"]["template"]["spec"])
+    uses_check = names.ISOLATED_POLICY in policy_names and not is_trusting
+    if uses_check:
+        yield from check_ports(installation, policies)
+    if isinstance(operator, Unread) or isinstance(pods, Unread):
+        return
+    if policy_names & {names.INTERNET_POLICY, names.HOSTS_POLICY}:
         nodes = () if isinstance(installation.nodes, Unread) else installation.nodes
-        yield from _check_addresses(pod_spec, nodes, pods.everywhere)
-    if names.ISOLATED_POLICY in policy_names and not _trusts_policies(pod_spec):
+        yield from _check_addresses(operator["spec"]["template"]["spec"], nodes, pods.everywhere)
+    if uses_check:
         yield from _check_image(operator, pods)
-        yield from check_ports(installation, operator, policies)
 
 
 def _check_addresses(operator_spec: Object, nodes: Sequence[Object], pods: Sequence[PodFacts]) -> Iterator[Finding]:
@@ -45,7 +49,9 @@ def _check_addresses(operator_spec: Object, nodes: Sequence[Object], pods: Seque
     except ValueError:
         return  # The operator does not start with an invalid range, and its log says so.
     if public:
-        text = f"Sandboxes with network Internet must wait, because Pods or nodes have public addresses: {some(public)}"
+        text = (
+            f"Sandboxes with Internet or Hosts must wait, because Pods or nodes have public addresses: {some(public)}"
+        )
         yield warning(CHECK, text, "add their ranges to the operator's --blocked-ranges (operator.blockedRanges)")
 
 

@@ -17,8 +17,8 @@ from sandberth.kube.resources.network import network_of
 from sandberth.kube.resources.sandboxpool import Selector
 
 CHECK = "network"
-_CLOSED = (Network.INTERNET, Network.ISOLATED)
-_OWN = (names.ISOLATED_POLICY, names.INTERNET_POLICY)
+CLOSED_NETWORKS = tuple(each for each in Network if each is not Network.OPEN)
+_OWN = (names.ISOLATED_POLICY, names.INTERNET_POLICY, names.HOSTS_POLICY)
 _EXCLUDE = f"add {{key: {names.NETWORK_LABEL}, operator: DoesNotExist}} to matchExpressions of the policy's podSelector"
 
 
@@ -103,7 +103,7 @@ def _check_open_pods(installation: Installation) -> Iterator[Finding]:
 def _should_run_closed(sandbox: Object) -> bool:
     spec = sandbox.get("spec")
     is_running = (sandbox.get("status") or {}).get("phase") == names.Phase.RUNNING
-    return is_running and isinstance(spec, dict) and spec.get("network") in _CLOSED
+    return is_running and isinstance(spec, dict) and spec.get("network") in CLOSED_NETWORKS
 
 
 def _check_policies(policies: Sequence[Object], pods: Sequence[Object]) -> Iterator[Finding]:
@@ -120,7 +120,7 @@ def _check_policies(policies: Sequence[Object], pods: Sequence[Object]) -> Itera
     # Also check the NetworkPolicies against the labels that closed Pods will have, because a namespace may
     # have no such Pod yet.
     for namespace in protected:
-        label_sets[namespace] += [{names.NETWORK_LABEL: network} for network in _CLOSED]
+        label_sets[namespace] += [{names.NETWORK_LABEL: network} for network in CLOSED_NETWORKS]
     opening = [each for each in policies if _opens(each, label_sets.get(each["metadata"]["namespace"], ()))]
     if accidental := [_name(each) for each in opening if not _is_deliberate(each)]:
         text = f"NetworkPolicy {some(accidental)} allows traffic of closed Sandboxes, because policies add up"
