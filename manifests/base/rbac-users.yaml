@@ -67,6 +67,8 @@ rules:
 - {apiGroups: [""], resources: [events], verbs: [list]}
 # doctor looks for policies that open closed Sandboxes
 - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list]}
+# doctor compares the gateway's Service with its endpoints, and with the nameserver of Pods
+- {apiGroups: [""], resources: [services], resourceNames: [sandberth-gateway], verbs: [get]}
 - {apiGroups: [apps], resources: [deployments, daemonsets], verbs: [get, list, watch]}
 - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [sandberth-operator], verbs: [get]}
 - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [get, list, watch]}

@@ -7,6 +7,7 @@ from sandberth.cli.doctor.checks.coverage import check_coverage, check_zombies
 from sandberth.cli.doctor.checks.descheduler import check_descheduler
 from sandberth.cli.doctor.checks.finding import Finding
 from sandberth.cli.doctor.checks.finished import check_finished
+from sandberth.cli.doctor.checks.gateway import check_gateway
 from sandberth.cli.doctor.checks.installation import Installation
 from sandberth.cli.doctor.checks.kind import check_kind
 from sandberth.cli.doctor.checks.network import check_network
@@ -46,6 +47,7 @@ def examine(
         *check_node_settings(installation),
         *check_host_features(installation),
         *check_network(installation),
+        *check_gateway(installation),
         *check_coverage(installation, now, tolerations),
         *check_kind(installation),
         *check_saturation(installation, now),

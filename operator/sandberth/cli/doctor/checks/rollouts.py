@@ -70,9 +70,9 @@ def check_rollouts(installation: Installation, pods: LivePods | Unread) -> Itera
     facts = [node_facts(convert_node(node)) for node in installation.nodes]
     usable = [node for node in facts if node.ready and not node.cordoned]
 
-    # An upgrade rolls both Deployments at once, so they share the free capacity.
+    # An upgrade rolls these Deployments at once, so they share the free capacity.
     nodes = _with_pods(usable, _without_placeholders(pods.everywhere))
-    for workload in (installation.operator, installation.scheduler):
+    for workload in (installation.operator, installation.scheduler, installation.gateway):
         if not isinstance(workload, Unread):
             yield from _check_surge(workload, _preempting_pods(workload, pods), nodes)
 

@@ -16,6 +16,7 @@ def sandbox_pod_of(pod: Object) -> SandboxPod | None:
     labels = metadata.get("labels") or {}
     number = labels.get(names.ATTEMPT_LABEL, "").rpartition(".")[2]
     has_ended = pod["status"].get("phase") in TERMINAL_PHASES
+    nameservers = (pod["spec"].get("dnsConfig") or {}).get("nameservers") or [""]
     return SandboxPod(
         name=metadata["name"],
         owner_uid=owners[0]["uid"],
@@ -25,6 +26,7 @@ def sandbox_pod_of(pod: Object) -> SandboxPod | None:
         grace_seconds=pod["spec"].get("terminationGracePeriodSeconds", 0),
         grace_ends_at=instant(metadata.get("deletionTimestamp")),
         finalizers=tuple(metadata.get("finalizers") or ()),
+        gateway=nameservers[0] if labels.get(names.NETWORK_LABEL) == names.Network.HOSTS else "",
     )
 
 
