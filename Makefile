@@ -7,6 +7,7 @@ DEMO_OPTIONS ?=
 NODES ?= 3
 KUBELETS ?=
 WORKERS ?= 2
+GATEWAY ?=
 SEED ?= $(or $(SANDBERTH_SEED),1)
 POOL ?=
 OPTIONS ?=
@@ -28,9 +29,9 @@ cluster: $(if $(filter-out kwok,$(KUBELETS)),control-plane,programs) ## start a 
 cluster-down: $(VENV)/.runtime ## stop the local cluster
 	$(BIN)/sandberth cluster down
 
-kind: require-linux ## start a kind cluster with Sandberth and sample Sandboxes (WORKERS=2)
+kind: require-linux ## start a kind cluster with Sandberth and sample Sandboxes (WORKERS=2; GATEWAY=1 adds the gateway)
 	@$(MAKE) --no-print-directory --jobs=3 venv docker go-kind
-	$(BIN)/sandberth cluster up --provider kind --name kind --nodes $(WORKERS) --samples
+	$(BIN)/sandberth cluster up --provider kind --name kind --nodes $(WORKERS) --samples $(if $(filter-out 0,$(GATEWAY)),--gateway)
 
 kind-down: venv ## remove the kind cluster
 	$(BIN)/sandberth cluster down --provider kind --name kind

@@ -11,6 +11,10 @@ spec:
   - port: metrics
     interval: 15s
     honorLabels: false
+  # The gateway, if it is installed.
+  - port: gateway
+    interval: 15s
+    honorLabels: false
   # `sandberth scores`, if the scheduler is installed. Metrics that the operator also exports are renamed, because its
   # alerts and panels would mix both.
   - port: scores

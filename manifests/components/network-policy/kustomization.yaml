@@ -1,4 +1,5 @@
-# Allows ingress only to the ports of probes, metrics and the network check. The kubelets' probes always pass.
+# Allows ingress only to the ports of probes, metrics, the network check and the gateway's feed. The kubelets' probes
+# always pass.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

@@ -16,6 +16,7 @@ from sandberth.lab.cluster.progress import Progress
 from sandberth.lab.cluster.reported import unreported_nodes
 
 OVERLAY = "manifests/overlays/kind"
+GATEWAY_OVERLAY = "manifests/overlays/kind-gateway"
 SAMPLES = "manifests/examples/kind/samples.yaml"
 _IMAGE_ANNOTATION = f"{names.PREFIX}image-id"
 _PROGRAMS = ("Deployment", "DaemonSet")
@@ -29,10 +30,10 @@ class Sample:
     node: str
 
 
-def deploy(cluster: KindCluster, progress: Progress, *, build: bool = True) -> None:
+def deploy(cluster: KindCluster, progress: Progress, *, build: bool = True, gateway: bool = False) -> None:
     """Build and load Sandberth's image, apply the kind overlay, and wait until every node has a report.
 
-    Raises ClusterError.
+    A gateway that is already installed gets the new image too, even without `gateway`. Raises ClusterError.
     """
     if build:
         build_image(cluster.docker, progress)
@@ -41,19 +42,25 @@ def deploy(cluster: KindCluster, progress: Progress, *, build: bool = True) -> N
     cluster.load([DEFAULT_TAG], progress)
     identity = cluster.docker.run("image", "inspect", "--format", "{{.Id}}", DEFAULT_TAG).strip()
     with progress.step("installing Sandberth"):
-        programs = apply_overlay(cluster, identity)
+        overlay = GATEWAY_OVERLAY if gateway or _has_gateway(cluster) else OVERLAY
+        programs = apply_overlay(cluster, overlay, identity)
         for program in programs:
             timeout = f"--timeout={_READY_SECONDS:.0f}s"
             run_kubectl(cluster, "--namespace", names.NAMESPACE, "rollout", "status", program, timeout)
         wait_until_reported(cluster)
 
 
-def apply_overlay(cluster: KindCluster, image_identity: str) -> list[str]:
-    """Apply the kind overlay and return its workloads, such as "deployment/sandberth-operator".
+def _has_gateway(cluster: KindCluster) -> bool:
+    query = ("get", "deployment", names.GATEWAY, "--ignore-not-found", "--output=name")
+    return bool(run_kubectl(cluster, "--namespace", names.NAMESPACE, *query).strip())
+
+
+def apply_overlay(cluster: KindCluster, overlay: str, image_identity: str) -> list[str]:
+    """Apply an overlay and return its workloads, such as "deployment/sandberth-operator".
 
     The image's tag never changes, so an annotation with the image ID triggers the rollout of a new build.
     """
-    objects = list(yaml.safe_load_all(run_kubectl(cluster, "kustomize", str(assets_directory() / OVERLAY))))
+    objects = list(yaml.safe_load_all(run_kubectl(cluster, "kustomize", str(assets_directory() / overlay))))
     programs = [each for each in objects if each["kind"] in _PROGRAMS]
     for program in programs:
         metadata = program["spec"]["template"].setdefault("metadata", {})
