@@ -2,7 +2,7 @@
 
 import ipaddress
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 # The last label starts with a letter, so no spelling of an IP address is a name.
 _NAME = re.compile(r"([a-z0-9_-]{1,63}\.)+[a-z][a-z0-9-]{0,62}")
@@ -27,8 +27,17 @@ def allowed_host(text: str) -> str:
     """Return the stored spelling of one entry of `allowedHosts`, or raise a ValueError that says what to write."""
     entry = _stored_spelling(text)
     if entry is None:
-        raise ValueError(f"{text!r} {_objection(text.strip())}")
+        shown = re.sub(r"[^/]+(?=@)|(?<=\?).+", "...", text)  # A pasted URL may hold a password or a key.
+        raise ValueError(f"{shown!r} {_objection(text.strip())}")
     return entry
+
+
+def allowed_hosts_in(texts: Iterable[str]) -> list[str]:
+    """Return a whole list as it is stored, without duplicates. Raises ValueError."""
+    entries = list(dict.fromkeys(map(allowed_host, texts)))
+    if len(entries) > MAX_ALLOWED_HOSTS:
+        raise ValueError(f"{len(entries)} names are more than {MAX_ALLOWED_HOSTS}; *.example.com covers all subdomains")
+    return entries
 
 
 def _stored_spelling(text: str) -> str | None:

@@ -40,7 +40,8 @@ EVERYTHING: SandboxFields = {
     "shutdown_policy": "Delete",
     "run_as": "NonRoot",
     "allow_privilege_escalation": True,
-    "network": "Open",
+    "network": "Hosts",
+    "allowed_hosts": ["pypi.org"],
     "labels": {"l": "1"},
     "annotations": {"a": "1"},
 }
@@ -62,6 +63,7 @@ def test_every_sandbox_spec_field_can_be_set_by_a_keyword_argument() -> None:
     assert spec.lifetime.shutdown_time == NOW + timedelta(minutes=1)
     assert (spec.resources.cpu, spec.env[0].value, spec.ports[1].protocol) == ("0.500", "b", "UDP")
     words = (
+        "network",
         "min-cpu",
         "memory-limit",
         "image-pull-policy",

@@ -61,7 +61,13 @@ def test_an_entry_is_stored_in_one_spelling(typed, stored):
 def test_the_error_for_a_wrong_entry_says_what_to_write(typed, advice):
     with pytest.raises(ValueError, match=re.escape(advice)) as raised:
         allowed_host(typed)
-    assert str(raised.value).startswith(repr(typed))
+    assert str(raised.value).startswith(repr(typed)[:6])
+
+
+def test_the_error_for_a_url_leaves_its_secrets_out():
+    with pytest.raises(ValueError, match=r"such as example\.com") as raised:
+        allowed_host("https://me:secret@example.com/v1?key=secret")
+    assert "secret" not in str(raised.value)
 
 
 def test_the_crd_takes_every_stored_spelling_and_has_the_same_limit():

@@ -57,11 +57,18 @@ class Deadline:
 
 
 class Patience:
-    """The time for which one call to the Sandbox `name` may wait until its command is sent."""
+    """The time for which one call to the Sandbox `name` may wait until its command is sent.
 
-    def __init__(self, outages: Outages, name: str) -> None:
+    The error after that time names the `call` and its `outcome`.
+    """
+
+    def __init__(
+        self, outages: Outages, name: str, call: str = "exec", outcome: str = "the command was not sent"
+    ) -> None:
         self._outages = outages
         self._name = name
+        self._call = call
+        self._outcome = outcome
         self._called_at = _now()
         self._began_at: float | None = None
 
@@ -82,7 +89,7 @@ class Patience:
         return Deadline(max(timeout_seconds, 0.0) + max(self.seconds_left, _MIN_SECONDS_AFTER_TIMEOUT))
 
     async def retry(self, read: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a read until the API server serves it, or the time is up."""
+        """Repeat a read, or an idempotent write, until the API server serves it, or the time is up."""
         failures = count(1)
         async with self.limit():
             while True:
@@ -132,6 +139,6 @@ class Patience:
         seconds = self._outages.reconnect_seconds
         cause = TimeoutError(
             f"the API server was unreachable for the client's reconnect_timeout of {seconds:g} s, "
-            f"so the command was not sent ({self._outages.last_error})"
+            f"so {self._outcome} ({self._outages.last_error})"
         )
-        return Unreachable("exec", f"in Sandbox {self._name}", cause)
+        return Unreachable(self._call, f"in Sandbox {self._name}", cause)
