@@ -10,8 +10,8 @@ FIXES: Mapping[str, str] = {
     PlacedReason.INVALID_POD: "correct the Sandbox's spec: kubectl edit sandbox",
     PlacedReason.POD_NAME_TAKEN: "an unrelated Pod has that name: delete it, or rename the Sandbox",
     PlacedReason.SCHEDULING_GATED: "ask the controller that owns the gate, such as Kueue, why it holds the Pod back",
-    PlacedReason.INTERNET_NOT_ALLOWED: "enable Internet for the namespace as the message says, or use Isolated",
     PlacedReason.GATEWAY_MISSING: "install the gateway (chart: gateway.enabled; Kustomize: components/gateway)",
+    PlacedReason.INTERNET_NOT_ALLOWED: "allow the internet in the namespace as the message says, or use Isolated",
     PlacedReason.NETWORK_POLICY_MISSING: "the message says why; an administrator should check the operator's rights",
     PlacedReason.SUSPENDED: "it was resumed; if this lasts, find out why its last Pod does not end: kubectl get pods",
 }

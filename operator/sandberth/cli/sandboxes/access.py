@@ -57,15 +57,20 @@ def exec_command(
     Example: sandberth exec -it box -- sh
     """
     from sandberth.cli.sandboxes.shell.programs import run_command  # noqa: PLC0415 - Import late to keep --help fast.
+    from sandberth.cli.sandboxes.shell.refusals import log_refusals, refusals_of  # noqa: PLC0415
 
     variables = variables_of(env or (), os.environ)
     tty = usable_tty(stdin=stdin, tty=tty)
 
     async def action(client: "AsyncClient") -> int:
         sandbox = await client.get(name)
-        return await run_command(
+        earlier = refusals_of(sandbox)
+        code = await run_command(
             sandbox, command, stdin=stdin, tty=tty, env=variables, cwd=workdir, user=user, container=container
         )
+        if code != 0:
+            await log_refusals(sandbox, earlier)
+        return code
 
     with_client(kubeconfig, context, namespace, action)
 

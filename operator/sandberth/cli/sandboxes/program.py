@@ -20,7 +20,8 @@ Env = Annotated[
 # Misplacing one of these leaves a Sandbox less isolated than intended. Each has the values with which it can only be
 # meant for Sandberth. Others, such as those of `--network host` or `--runtime nodejs`, may be the program's own.
 _ISOLATION_OPTIONS = {
-    "--network": re.compile("open|internet|isolated|none", re.IGNORECASE),
+    "--allow-host": re.compile(".*", re.DOTALL),
+    "--network": re.compile("open|internet|hosts|isolated|none", re.IGNORECASE),
     "--run-as": re.compile("root|alwaysroot|nonroot", re.IGNORECASE),
     "--runtime": re.compile(".*(gvisor|runsc|kata).*", re.IGNORECASE),
     "--runtime-class": re.compile(".*", re.DOTALL),

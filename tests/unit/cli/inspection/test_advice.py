@@ -40,6 +40,7 @@ def test_each_known_rejection_has_advice_and_a_lack_of_room_comes_before_a_misma
         ("NoEligibleNode", "", {"InsufficientMemory": 2}, "wait for"),
         ("NoEligibleNode", f"0 of 2; {EXCEEDS_ALL_NODES}", {"InsufficientMemory": 2}, "request less"),
         ("NoEligibleNode", "the cluster has no nodes", {}, "wait for"),
+        ("GatewayMissing", "", {}, "install the gateway"),
         ("QuotaExceeded", "exceeded quota", {"Cordoned": 1}, "raise the namespace's"),
         ("QuotaExceeded", f"{EXCEEDS_WHOLE_QUOTA} for cpu", {}, "request less"),
     ],

@@ -126,6 +126,12 @@ def test_run_command_separates_its_own_options_from_those_of_the_container_comma
         ("run --memory-limit 256m image", "at least --memory, which is 512Mi"),
         ("run --pull sometimes image", "must be Always, IfNotPresent or Never"),
         ("run image app --network Isolated", "move it before the image"),
+        ("run image app --network hosts", "move it before the image"),
+        ("run image app --allow-host pypi.org", "move it before the image"),
+        ("run --allow-host https://pypi.org/simple image", "--allow-host: .* such as pypi.org"),
+        ("run --allow-host a.test,b.test image", "each name as an entry of its own"),
+        ("run --allow-host pypi.org --network Internet image", "leave out --network Internet"),
+        ("operator --network hosts", "Hosts cannot be the default"),
         ("run image app --network=none", "move it before the image"),
         ("run image app --run-as nonroot", "move it before the image"),
         ("run image app --runtime runsc", "move it before the image"),
@@ -235,6 +241,17 @@ def test_run_command_applies_an_isolation_option_or_warns_that_the_program_gets_
     assert result.exit_code == 0
     assert seen.get("network") == network
     assert ("does not apply to the Sandbox" in result.stderr) is warns
+
+
+@pytest.mark.parametrize("network", ["", "--network hosts"])
+def test_run_command_passes_each_allowed_host_in_its_stored_spelling(monkeypatch, network):
+    seen = {}
+    monkeypatch.setattr(running, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
+
+    CliRunner().invoke(app, f"run {network} --allow-host PyPI.org. --allow-host *.b.test image", catch_exceptions=False)
+
+    assert seen["allowed_hosts"] == ["pypi.org", "*.b.test"]
 
 
 @pytest.fixture

@@ -19,7 +19,8 @@ BLOCKED_UNTIL: Mapping[str, str] = {
     PlacedReason.INVALID_POD: "its Pod is valid",
     PlacedReason.POD_NAME_TAKEN: "the other Pod with its name is gone",
     PlacedReason.CREATE_UNANSWERED: "the API server answers the request for its Pod",
-    PlacedReason.INTERNET_NOT_ALLOWED: "the network Internet is enabled in its namespace",
+    PlacedReason.GATEWAY_MISSING: "the gateway is installed",
+    PlacedReason.INTERNET_NOT_ALLOWED: "its namespace allows the internet",
     PlacedReason.NETWORK_POLICY_MISSING: "its NetworkPolicies are in force",
     PlacedReason.SCHEDULING_GATED: "its Pod's scheduling gates are removed",
 }

@@ -124,7 +124,7 @@ async def test_run_ends_with_what_its_sandbox_has_held(  # noqa: PLR0917
     monkeypatch.setattr(running, "_prepare", AsyncMock())
     monkeypatch.setattr(running, "_foreground", AsyncMock(return_value=3))
     status = SandboxStatus(held_memory="3Gi")
-    sandbox = SimpleNamespace(name="box", status=status, refresh=AsyncMock(side_effect=refresh))
+    sandbox = SimpleNamespace(name="box", status=status, manifest={"spec": {}}, refresh=AsyncMock(side_effect=refresh))
     client = SimpleNamespace(sandbox=lambda **_: nullcontext(sandbox), sizing=Mock())
     caplog.set_level(level, running.LOG.name)
 

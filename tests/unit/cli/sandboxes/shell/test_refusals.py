@@ -1,0 +1,111 @@
+"""Tests in virtual time what `run` and `exec` say of the gateway after a command."""
+
+import asyncio
+import copy
+from unittest.mock import AsyncMock
+
+import pytest
+from typer.testing import CliRunner
+
+from sandberth.cli.root import app
+from sandberth.cli.sandboxes import access, run
+from sandberth.cli.sandboxes.shell import programs, running
+from tests.support.virtualtime import run_in_virtual_time
+from tests.unit.client.virtual_plane import VirtualPlane, now
+
+REFUSAL = "b.test is not in spec.allowedHosts"
+
+
+class Plane(VirtualPlane):
+    async def get(self, path):
+        return copy.deepcopy(await super().get(path))
+
+
+@pytest.fixture(params=["run", "run --exec", "exec"])
+def invoke(request, monkeypatch, caplog):
+    """Run a command, and return the exit code, the warnings, and how long the CLI went on after the command."""
+    plane = Plane(monkeypatch)
+
+    def invoke(code, gateway=None, *, after_seconds=0.3, network="Hosts", earlier=None, read_seconds=0.02):
+        found = {}
+
+        def report(status):
+            for sandbox in plane.sandboxes.values():
+                sandbox["status"] = sandbox["status"] | {"gateway": status}
+
+        async def command(*_, **__):
+            found["ended_at"] = now()
+            plane.seconds["get"] = read_seconds
+            asyncio.get_running_loop().call_later(after_seconds, report, gateway)
+            return code
+
+        async def follow(*_, **__):
+            return running.Exit(await command(), "", "")
+
+        async def connected(action):
+            async with plane.client() as client:
+                if request.param == "exec":
+                    await client.create(name="box", image="i", network=network)
+                    report(earlier)
+                found["code"] = await action(client)
+                found["seconds"] = now() - found["ended_at"]
+
+        for module in (access, run):
+            monkeypatch.setattr(module, "with_client", lambda *words, **_: run_in_virtual_time(connected(words[-1])))
+        monkeypatch.setattr(programs, "run_command", command)
+        monkeypatch.setattr(running.following, "follow_program", follow)
+        monkeypatch.setattr(running, "_prepare", AsyncMock(return_value=None))
+        line = "exec box app" if request.param == "exec" else f"{request.param} --network {network} image app"
+        CliRunner().invoke(app, line, catch_exceptions=False)
+        warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+        return found["code"], warnings, found["seconds"]
+
+    return invoke
+
+
+@pytest.mark.parametrize("after_seconds", [0, 0.3, 1.8])
+def test_a_refusal_is_shown_even_if_it_reaches_the_status_after_the_command_has_failed(invoke, after_seconds):
+    code, warnings, _ = invoke(6, {"refused": [REFUSAL]}, after_seconds=after_seconds)
+
+    assert (code, warnings) == (6, [f"the gateway refused: {REFUSAL}"])
+
+
+def test_an_interruption_is_shown_and_no_text_can_control_the_terminal(invoke):
+    _, warnings, _ = invoke(1, {"refused": ["\x1b[2J[red]%s\nx"], "interruption": "lost\x07"})
+
+    assert warnings == [
+        "the gateway refused: \\x1b[2J[red]%s\\nx",
+        "connections to allowed hosts may have failed: lost\\x07",
+    ]
+
+
+def test_a_full_list_of_refusals_says_that_later_ones_are_missing(invoke):
+    _, warnings, _ = invoke(1, {"refused": [f"{number}.test" for number in range(10)]})
+
+    assert warnings[10:] == ["only the first 10 refusals are recorded"]
+
+
+@pytest.mark.parametrize("invoke", ["exec"], indirect=True)
+@pytest.mark.parametrize("network", ["Hosts", "Open"], ids=["own network", "the namespace's minimum"])
+def test_exec_waits_for_a_new_refusal_and_sets_it_apart_from_earlier_ones(invoke, network):
+    gateway = {"refused": ["old", "new"]}
+
+    _, warnings, _ = invoke(1, gateway, after_seconds=1.5, network=network, earlier={"refused": ["old"]})
+
+    assert warnings == ["the gateway refused earlier: old", "the gateway refused: new"]
+
+
+@pytest.mark.parametrize(("code", "network"), [(0, "Hosts"), (1, "Open"), (1, "Internet"), (1, "Isolated")])
+def test_a_successful_command_or_another_network_does_not_wait(invoke, code, network):
+    _, warnings, seconds = invoke(code, {"refused": [REFUSAL]}, network=network)
+
+    assert warnings == []
+    assert seconds < 0.1
+
+
+@pytest.mark.parametrize(("read_seconds", "max_seconds"), [(0.02, 2.2), (600, 6)], ids=["no refusal", "no response"])
+def test_the_wait_is_short_and_keeps_the_exit_code(invoke, read_seconds, max_seconds):
+    code, warnings, seconds = invoke(3, read_seconds=read_seconds)
+
+    assert (code, warnings) == (3, [])
+    assert seconds < max_seconds
