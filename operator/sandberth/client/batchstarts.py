@@ -60,7 +60,6 @@ class BatchStarts(WaitingRoom):
         options: dict[str, Any] = dict(fields)  # They may include those of `open`, such as `prefix`.
         check_wait(namespace, _NO_NAME, "ready", timeout=self.timeout_seconds)
         wait = Wait(self)
-        wait.begin(fields)
         async with AsyncExitStack() as stack:
 
             async def create() -> AsyncSandbox:
@@ -72,6 +71,7 @@ class BatchStarts(WaitingRoom):
                 text = f"could not be created within {error.seconds:g} s: {wait.obstacle}"
                 reason = PlacedReason.QUOTA_EXCEEDED
                 raise SandboxNotPlaced(namespace, _NO_NAME, text, reason=reason, message=wait.obstacle) from None
+            wait.begin(fields)  # The create has validated them.
             await self._wait_until_ready(sandbox, wait, options.get("placed_within"))
             yield sandbox
 

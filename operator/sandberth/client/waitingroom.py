@@ -43,7 +43,8 @@ class StartTimeoutError(SandberthError):
 
 def _demand_of(fields: SandboxFields) -> str:
     """Return a text that is equal for Sandboxes which ask the same of a node, whatever their images."""
-    pod = fields["template"]["spec"] if "template" in fields else {}
+    template = fields.get("template") or {}
+    pod = template.get("spec") or template  # `map` also takes a bare pod spec.
     # A manifest's template can have any form. The cluster will reject a wrong one, and name the field.
     lists = [pod[key] for key in ("initContainers", "containers") if isinstance(pod.get(key), list)]
     sizes = [each.get("resources") for containers in lists for each in containers if isinstance(each, dict)]

@@ -8,7 +8,7 @@ from copy import deepcopy
 
 import pytest
 
-from sandberth import Client, SandboxNotPlaced
+from sandberth import Client, InvalidSandbox, SandboxNotPlaced
 from sandberth.client import leftovers
 from sandberth.client.batchstarts import BatchStarts
 from sandberth.client.fields import batch_fields
@@ -20,6 +20,7 @@ from tests.support.virtualtime import in_virtual_time
 from tests.unit.client.virtual_plane import VirtualPlane, now, refusal
 
 FULL_COUNT = "exceeded quota: few, requested: count/sandboxes=1, used: count/sandboxes=2, limited: count/sandboxes=2"
+POD_SPEC = {"containers": [{"name": "main", "image": "i", "resources": {"requests": {"cpu": "1", "memory": "1Gi"}}}]}
 
 
 class OperatedPlane(VirtualPlane):
@@ -113,6 +114,20 @@ class Work:
 )
 def test_item_reserves_its_cpu_unless_it_has_a_template_or_a_floor_of_its_own(fields, min_cpu):
     assert batch_fields(None, fields).get("min_cpu") == min_cpu
+
+
+@pytest.mark.parametrize("template", [POD_SPEC, {"spec": POD_SPEC}], ids=["pod spec", "pod template"])
+@in_virtual_time
+async def test_batch_takes_a_template_in_either_form(monkeypatch, template):
+    async with room_for_two(monkeypatch) as (_, client):
+        assert await client.map(Work(seconds=1), range(3), template=template) == [0, 1, 2]
+
+
+@in_virtual_time
+async def test_batch_names_a_template_of_the_wrong_type(monkeypatch):
+    async with room_for_two(monkeypatch) as (_, client):
+        with pytest.raises(InvalidSandbox, match="template"):
+            await client.map(Work(seconds=1), [0], template="pod.yaml")
 
 
 @pytest.mark.slow
