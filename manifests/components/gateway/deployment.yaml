@@ -58,6 +58,7 @@ spec:
           readOnlyRootFilesystem: true
           capabilities: {drop: [ALL]}
         # A replica that lacks CPU cannot slow down a flooding Sandbox, and the others wait. So set no CPU limit.
+        # It fills its buffers up to a fixed budget, which needs this much memory.
         resources:
           requests: {cpu: "1", memory: 1Gi}
           limits: {memory: 1Gi}
@@ -67,6 +68,7 @@ kind: PodDisruptionBudget
 metadata:
   name: sandberth-gateway
   namespace: sandberth-system
+  labels: {app.kubernetes.io/name: sandberth-gateway}
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow

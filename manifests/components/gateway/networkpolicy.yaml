@@ -4,6 +4,7 @@ kind: NetworkPolicy
 metadata:
   name: sandberth-gateway
   namespace: sandberth-system
+  labels: {app.kubernetes.io/name: sandberth-gateway}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: sandberth-gateway}

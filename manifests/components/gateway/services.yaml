@@ -4,6 +4,7 @@ kind: Service
 metadata:
   name: sandberth-gateway
   namespace: sandberth-system
+  labels: {app.kubernetes.io/name: sandberth-gateway}
 spec:
   selector: {app.kubernetes.io/name: sandberth-gateway}
   ports:
@@ -17,6 +18,7 @@ kind: Service
 metadata:
   name: sandberth-feed
   namespace: sandberth-system
+  labels: {app.kubernetes.io/name: sandberth-gateway}
 spec:
   selector: {app.kubernetes.io/name: sandberth-operator}
   ports:

@@ -66,6 +66,19 @@ spec:
         summary: Finished Sandboxes are filling the operator's memory.
         description: A replica holds {{ $value | humanize }} finished Sandboxes. Delete them, and give new ones a TTL.
         runbook_url: docs/runbook.md#sandberthmanyfinishedsandboxes
+    - alert: SandberthGatewayUnavailable
+      expr: |-
+        count(
+          up{job="sandberth-gateway-metrics"} == 0
+            or sandberth_gateway_operator_connected == 0
+            or sandberth_sandboxes_waiting{reason="GatewayMissing"} > 0
+        ) > 0
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: The gateway for Sandboxes with the network Hosts is missing or impaired.
+        description: A replica is down or gets no lists from the operator, or Sandboxes wait for a gateway.
+        runbook_url: docs/runbook.md#sandberthgatewayunavailable
   - name: sandberth.placement
     rules:
     - alert: SandberthNoRoom

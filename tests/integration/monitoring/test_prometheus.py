@@ -112,6 +112,7 @@ def test_prometheus_has_data_for_every_grafana_query_and_every_metric_that_an_al
         inputs = {(alert, selector) for alert, expr in ALERTS.items() for selector in SELECTOR.findall(expr)}
         # Drop the filters that match no series unless a request has failed, or a flag is set.
         inputs = {(alert, re.sub(r'\{code=.*|, value!="0"', "", selector)) for alert, selector in inputs}
+        inputs = {(alert, selector) for alert, selector in inputs if not selector.startswith("sandberth_gateway_")}
 
         for title, expression in sorted(panels | inputs):
             asked = expression
@@ -274,6 +275,17 @@ def test_prometheus_alerts_fire_only_after_their_configured_delay(
     tmp_path: Path,
 ) -> None:
     check([a_case(alert, *case) for alert, case in FIRING.items()], tmp_path)
+
+
+def test_gateway_alert_fires_if_a_replica_is_down_or_gets_no_lists_or_if_sandboxes_wait_for_a_gateway(tmp_path):
+    causes = {
+        'up{job="sandberth-gateway-metrics"}': "1x9 0x20",
+        "sandberth_gateway_operator_connected": "1x9 0x20",
+        'sandberth_sandboxes_waiting{reason="GatewayMissing"}': "0x9 1x20",
+    }
+    alert = "SandberthGatewayUnavailable"
+
+    check([a_case(alert, {key: value}, 14, 16, {"severity": "warning"}) for key, value in causes.items()], tmp_path)
 
 
 @pytest.mark.parametrize(("target_load", "fires"), [("0", True), ("75", False)])

@@ -36,6 +36,8 @@ def test_help_of_each_cluster_subcommand_shows_an_example(cli: CliRunner, comman
         ["up", "--provider", "kind", "--node-cpu", "4"],
         ["up", "--provider", "kind", "--no-audit"],
         ["up", "--samples"],
+        ["up", "--gateway"],
+        ["up", "--provider", "kind", "--gateway", "--no-operator"],
         ["up", "--node-image", "own"],
     ],
 )
