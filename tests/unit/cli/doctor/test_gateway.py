@@ -130,10 +130,14 @@ def test_doctor_names_a_policy_that_blocks_the_feed_or_the_gateways_traffic(poli
     assert all(f"{names.NAMESPACE}/guard" in message for message in messages)
 
 
-def test_doctor_accepts_the_policies_that_sandberth_installs():
+@pytest.mark.parametrize(("port", "is_blocked"), [(80, False), (8000, True)])
+def test_doctor_accepts_the_shipped_policies_unless_they_lack_an_endpoints_port(port, is_blocked):
     files = [*COMPONENTS.glob("gateway/*.yaml"), *COMPONENTS.glob("network-policy/*.yaml")]
     objects = [each for file in files for each in yaml.safe_load_all(file.read_text())]
     policies = [each for each in objects if isinstance(each, dict) and each["kind"] == "NetworkPolicy"]
+    policies.append(build_policy("team", names.HOSTS_POLICY, {}))
+    gateway = a_deployment(f"--endpoint=model.test:{port}")
 
-    assert len(policies) >= 2
-    assert problems(network_policies=policies) == []
+    found = problems(network_policies=policies, gateway=gateway, gateway_service=a_service(port))
+
+    assert [each.message.endswith(f"team from the gateway's port {port}") for each in found] == [True] * is_blocked

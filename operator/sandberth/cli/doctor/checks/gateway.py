@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import pairwise, product
 
 from sandberth.cli.common.fixes import FIXES
 from sandberth.cli.doctor.checks.finding import Finding, error, some, warning
@@ -56,9 +56,8 @@ def _check_service(installation: Installation, gateway: Object) -> Iterator[Find
         missing = error(_CHECK, f"its Service {names.GATEWAY} is missing", "install the gateway again")
         yield missing if service.is_absent else skipped(_CHECK, service)
         return
-    ports = {str(each["port"]) for each in service["spec"]["ports"] if each.get("protocol", "TCP") == "TCP"}
-    endpoints = [value for option, value in pairwise(_words_of(gateway)) if option == "--endpoint"]
-    if unserved := [each for each in endpoints if each.rpartition(":")[2] not in ports]:
+    ports = {each["port"] for each in service["spec"]["ports"] if each.get("protocol", "TCP") == "TCP"}
+    if unserved := [endpoint for endpoint, port in _endpoints_of(gateway).items() if port not in ports]:
         text = f"no Sandbox reaches the endpoint {some(unserved)}, because the Service {names.GATEWAY} lacks its port"
         yield error(_CHECK, text, "add the port to that Service, without deleting it")
     addresses = {"", *service["spec"].get("clusterIPs", ())}
@@ -82,8 +81,8 @@ def _check_ranges(operator: Object | Unread, gateway: Object) -> Iterator[Findin
 def _check_policies(installation: Installation, deployment: Object) -> Iterator[Finding]:
     namespace = installation.namespace
     policies = _listed(installation.network_policies)
-    own = next((each for each in installation.namespaces if each["metadata"]["name"] == namespace), {"metadata": {}})
-    labels = own["metadata"].get("labels") or {}
+    labels_of = {each["metadata"]["name"]: each["metadata"].get("labels") or {} for each in installation.namespaces}
+    labels = labels_of.get(namespace, {})
     gateway = Peer(namespace, pod_labels_of(deployment, {"app.kubernetes.io/name": names.GATEWAY}), labels)
     operator = Peer(namespace, pod_labels_of(installation.operator, names.OPERATOR_POD_LABELS), labels)
     guards = blocking_policies(policies, gateway, "Egress", operator, gatewayfeed.PORT)
@@ -94,6 +93,13 @@ def _check_policies(installation: Installation, deployment: Object) -> Iterator[
     if guards := blocking_policies(policies, gateway, "Egress", None, _TLS_PORT):
         text = f"NetworkPolicy {some(guards)} keeps the gateway from the internet"
         yield warning(_CHECK, text, "let the gateway's Pods reach DNS, its endpoints, and public ports 80 and 443")
+    in_use = [each["metadata"]["namespace"] for each in policies if each["metadata"]["name"] == names.HOSTS_POLICY]
+    callers = [Peer(each, {names.NETWORK_LABEL: Network.HOSTS.value}, labels_of.get(each, {})) for each in in_use]
+    for caller, port in product(callers, (_TLS_PORT, *_endpoints_of(deployment).values())):
+        if guards := blocking_policies(policies, gateway, "Ingress", caller, port):
+            text = f"NetworkPolicy {some(guards)} keeps Sandboxes in {caller.namespace} from the gateway's port {port}"
+            yield warning(_CHECK, text, f"admit that port in the NetworkPolicy {names.GATEWAY}")
+            return
 
 
 def _check_interruptions(installation: Installation) -> Iterator[Finding]:
@@ -115,6 +121,13 @@ def _container_of(gateway: Object) -> Object:
 def _words_of(gateway: Object) -> list[str]:
     """Return its arguments, with `--option=value` as two words."""
     return [word for argument in _container_of(gateway).get("args") or () for word in argument.split("=", 1)]
+
+
+def _endpoints_of(gateway: Object) -> dict[str, int]:
+    """Return the port of each endpoint. The gateway does not start with an invalid one, and its log says so."""
+    endpoints = [value for option, value in pairwise(_words_of(gateway)) if option == "--endpoint"]
+    ports = {endpoint: endpoint.rpartition(":")[2] for endpoint in endpoints}
+    return {endpoint: int(port) for endpoint, port in ports.items() if port.isdecimal()}
 
 
 def _ranges(text: str) -> set[str]:

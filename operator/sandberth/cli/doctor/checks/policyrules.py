@@ -56,7 +56,7 @@ def _covers(rule: Object, port: int) -> bool:
         first = entry.get("port")
         if first is None:
             return True
-        # A name cannot match, because the operator's Pods declare none of the ports that are checked.
+        # A name cannot match, because Sandberth's Pods declare none of the ports that are checked.
         if isinstance(first, int) and first <= port <= entry.get("endPort", first):
             return True
     return False
