@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.usefixt
 IMMUTABLE = "spec: spec is immutable once the Sandbox is placed on a node"
 ADVICE = (
     'Another spelling of a value, such as "1" for 1, counts as a change, so keep the stored one. '
-    "Only spec.lifetime and spec.suspended may change. "
+    "Only spec.lifetime, spec.suspended and spec.allowedHosts may change. "
     "To change more, recreate the Sandbox with kubectl replace --force, or suspend it first unless it has finished"
 )
 

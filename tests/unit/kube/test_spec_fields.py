@@ -64,6 +64,7 @@ FIELDS = {
     "runtimeClassName": SpecField(REJECTED, GUARDED, "gvisor"),
     "allowPrivilegeEscalation": SpecField(REJECTED, GUARDED, True),
     "network": SpecField(APPLIES, GUARDED, "Isolated"),
+    "allowedHosts": SpecField(APPLIES_TO_SANDBOX, GUARDED, ["pypi.org"]),
     "recovery": SpecField(APPLIES_TO_SANDBOX, ORIGINAL, "Recreate"),
     "suspended": SpecField(APPLIES_TO_SANDBOX, ORIGINAL, True),
     "resources.cpu": SpecField(APPLIES, ORIGINAL, "2"),
@@ -143,7 +144,9 @@ def test_field_that_applies_changes_the_pod_of_a_template(path):
 
 @pytest.mark.parametrize("path", paths_of(APPLIES_TO_SANDBOX))
 def test_field_that_applies_to_the_sandbox_leaves_the_pod_alone(path):
-    assert not has_effect(path, an_image()), f"{path} changes the Pod, so choose another class for it in FIELDS"
+    spec = an_image() | {"network": "Hosts"}  # A list of hosts needs that network.
+
+    assert not has_effect(path, spec), f"{path} changes the Pod, so choose another class for it in FIELDS"
 
 
 @pytest.mark.parametrize("path", paths_of(REJECTED))
