@@ -9,7 +9,7 @@ soak: test-programs ## tests that take minutes each: silent connections, long le
 	$(BIN)/pytest -q -m soak tests/integration
 	$(BIN)/python -m tests.long.chaos.killtest --kills 4
 
-soak-kind: venv docker frameworks ## long tests on real kubelets: drains, kills, node outages
+soak-kind: venv docker frameworks harbor ## long tests on real kubelets: drains, kills, node outages
 	$(BIN)/pytest -q -m soak tests/kind
 
 faults: programs ## every kind of broken stream and failed write; a minute in which half of all creates fail

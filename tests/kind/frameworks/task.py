@@ -1,5 +1,8 @@
 """Inspect tasks that were written for Docker. They use the compose.yaml of this folder."""
 
+import json
+from pathlib import Path
+
 from inspect_ai import Task, task
 from inspect_ai.dataset import Sample
 from inspect_ai.scorer import includes
@@ -53,3 +56,10 @@ def gated():
     """Four samples that answer once they find the file /tmp/go. The first has a wrong target."""
     samples = [Sample("Wait.", target=f"={number * 7 or '?'}=", metadata={"number": number}) for number in range(4)]
     return a_task('touch /tmp/sleeping; until [ -e /tmp/go ]; do sleep 1; done; echo "=$((NUMBER * 7))="', samples)
+
+
+@task
+def from_file():
+    """One sample, whose command and target the test has written to case.json."""
+    case = json.loads(Path("case.json").read_text())
+    return a_task(case["command"], [Sample("Run.", target=case["target"])])
