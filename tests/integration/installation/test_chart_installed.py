@@ -102,7 +102,7 @@ def test_overlay_for_another_namespace_accepts_sandboxes_and_restricts_its_own_o
     chart_cluster, kubectl, objects, tmp_path
 ):
     namespace = "moved"
-    components = ("api-reporter", "flow-control", "network-policy", "node-autoscaler", "scheduler")
+    components = ("api-reporter", "flow-control", "gateway", "network-policy", "node-autoscaler", "scheduler")
     overlay = str(write_overlay(tmp_path, *components, namespace=namespace))
     operator = objects.impersonating(f"system:serviceaccount:{namespace}:{names.OPERATOR_SERVICE_ACCOUNT}")
     configmap = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "other", "namespace": "default"}}
@@ -171,7 +171,7 @@ def test_helm_release_installs_upgrades_and_uninstalls_and_the_upgrade_keeps_man
     chart_cluster: LocalCluster, helm: Helm, kubectl: Kubectl, objects: Objects, tmp_path: Path
 ) -> None:
     values: dict[str, Any] = {"crds": {"keep": False}, "reporter": {"source": "api"}}
-    values |= {each: {"enabled": True} for each in ("networkPolicy", "grafanaDashboard")}
+    values |= {each: {"enabled": True} for each in ("gateway", "networkPolicy", "grafanaDashboard")}
     package = make_release(tmp_path / "release") / CHART_PACKAGE
     upgrade = ("upgrade", RELEASE, str(package))
     where = f"--namespace={ELSEWHERE}"
@@ -183,6 +183,8 @@ def test_helm_release_installs_upgrades_and_uninstalls_and_the_upgrade_keeps_man
     certificate = {**values, "reporter": {"kubelet": {"tls": "certificate"}}}
     refused = helm.with_values(upgrade, certificate, where, check=False)
     assert f"which namespace {ELSEWHERE} does not admit" in refused.stderr
+    gateway = objects.get("Service", names.GATEWAY, ELSEWHERE)
+    values["gateway"]["endpoints"] = ["vllm.models.svc.cluster.local:8000"]
     kubectl("create", "namespace", "home")
     wait_for_policies(objects)
     operator = operator_program(chart_cluster, tmp_path, namespace=ELSEWHERE)
@@ -201,6 +203,11 @@ def test_helm_release_installs_upgrades_and_uninstalls_and_the_upgrade_keeps_man
         assert data(kubectl, ELSEWHERE) == {"best-of-k-alpha": "35", "best-of-k-sample-size": "5"}
         wait_for(lambda: 'key="best-of-k-sample-size",value="5"} 1.0' in operator.metrics(), what="the flag holds")
         assert objects.get("Pod", "box", "home") == before
+
+        # Running Sandboxes have the gateway's address, so its Service must get a new port in place.
+        upgraded = objects.get("Service", names.GATEWAY, ELSEWHERE)
+        assert upgraded["spec"]["ports"][-1]["port"] == 8000
+        assert upgraded["spec"]["clusterIP"] == gateway["spec"]["clusterIP"]
 
         # A Helm upgrade overwrites a manually set flag only with --force-conflicts, and fails without that option.
         put_flag(kubectl, ELSEWHERE, best_of_k_sample_size="7")

@@ -17,6 +17,7 @@ PANELS: list[dict[str, Any]] = [panel for panel in DASHBOARD["panels"] if panel[
 ROWS: list[dict[str, Any]] = [panel for panel in DASHBOARD["panels"] if panel["type"] == "row"]
 OPERATOR_METRICS = (ROOT / "docs/reference/metrics.md").read_text().partition("## Reporter and extender")[0]
 DOCUMENTED = set(re.findall(r"`((?:sandberth|process)_[a-z_]+)[`{]", OPERATOR_METRICS))
+GATEWAY_METRICS = {"sandberth_gateway_operator_connected"}
 
 
 def document(name: str) -> dict[str, Any]:
@@ -37,9 +38,7 @@ def test_alerts_and_dashboard_query_only_documented_metrics() -> None:
     queried = {name for expression in expressions() for name in metrics_in(expression)}
 
     assert len(queried) > 40
-    assert queried - DOCUMENTED <= {"sandberth_gateway_operator_connected"}, (
-        "test_metrics holds the page and the program together"
-    )
+    assert queried - DOCUMENTED <= GATEWAY_METRICS, "test_metrics holds the page and the program together"
 
 
 @pytest.mark.parametrize("rule", ALERTS, ids=lambda rule: rule["alert"])
