@@ -346,7 +346,7 @@ async def test_trial_whose_network_the_cluster_takes_away_is_not_graded_unless_i
 
 async def test_unsupported_tasks_fail_their_own_trials(tmp_path):
     environments = {
-        "hosts": 'network_mode = "allowlist"\nallowed_hosts = ["a.example"]',
+        "hosts": 'network_mode = "allowlist"\nallowed_hosts = ["192.0.2.0/24"]',
         "phases": '[agent]\nnetwork_mode = "no-network"',
         "tpu": 'tpu = {type = "v6e", topology = "2x4"}',
     }

@@ -107,12 +107,11 @@ class Section:
             self.reject(key, f"{difference}. {self.source.framework.acceptance}")
         self.warn(key, difference)
 
+    def unread_keys(self) -> list[str]:
+        return [key for key, value in self._unread.items() if not key.startswith("x-") and value not in ([], {})]
+
     def reject_rest(self) -> None:
-        if problems := [
-            f"{self.path(key)} is not supported: {self._fix(key)}"
-            for key, value in self._unread.items()
-            if not key.startswith("x-") and value not in ([], {})
-        ]:
+        if problems := [f"{self.path(key)} is not supported: {self._fix(key)}" for key in self.unread_keys()]:
             raise ConfigError("; ".join(problems))
 
     def _fix(self, key: str) -> str:
