@@ -17,7 +17,13 @@ from sandberth.core.resources import Requests, Resources
 from sandberth.kube import names
 from sandberth.kube.api.paths import claim_path, namespace_path, runtime_class_path, volume_path
 from sandberth.kube.podbuilding.building import base_pod_spec
-from sandberth.kube.podbuilding.template import claims_of, parse_host_features, sandbox_refusals, uses_host_network
+from sandberth.kube.podbuilding.template import (
+    chooses_nameservers,
+    claims_of,
+    parse_host_features,
+    sandbox_refusals,
+    uses_host_network,
+)
 from sandberth.kube.resources.constraints import RuntimeClass, constraints_of, volume_terms
 from sandberth.kube.resources.poddecoding import spec_images
 from sandberth.kube.resources.podrequests import PodSpecError, spec_nominal, spec_requests
@@ -45,6 +51,10 @@ class Validator:
             if network is not names.Network.OPEN:
                 message = f"hostNetwork cannot be used with network {network}, because no policy applies to it"
                 return Verdict(None, message)
+        has_own_dns = chooses_nameservers(sandbox.spec)
+        if has_own_dns and self._state.networks.network_for(sandbox) is names.Network.HOSTS:
+            fix = "remove dnsPolicy and dnsConfig.nameservers from podTemplate.spec"
+            return Verdict(None, f"with network Hosts the gateway is the only nameserver; {fix}")
         problems = sandbox_refusals(sandbox)
         if problems:
             # Reading which host features are allowed costs a request, so it is done only now.
@@ -58,7 +68,7 @@ class Validator:
             requirements = requirements_of(sandbox.spec, runtime_class, volumes, namespace=sandbox.namespace)
         except PodSpecError as error:
             return Verdict(None, str(error))
-        depends_on_other_objects = runtime_class is not None or bool(claims) or is_on_host
+        depends_on_other_objects = runtime_class is not None or bool(claims) or is_on_host or has_own_dns
         return Verdict(requirements, depends_on_other_objects=depends_on_other_objects)
 
     async def _allowed_host_features(self) -> frozenset[str]:

@@ -67,6 +67,15 @@ def uses_host_network(spec: SandboxSpec) -> bool:
     return spec.pod_template is not None and bool(spec.pod_template.spec.get("hostNetwork"))
 
 
+def chooses_nameservers(spec: SandboxSpec) -> bool:
+    """Return whether the template asks for other nameservers than the default ones."""
+    if spec.pod_template is None:
+        return False
+    pod = spec.pod_template.spec
+    has_own_policy = pod.get("dnsPolicy") not in (None, "", "ClusterFirst")
+    return has_own_policy or bool(_mapping(pod.get("dnsConfig")).get("nameservers"))
+
+
 def scheduler_features(spec: SandboxSpec) -> list[str]:
     """Return the template's fields that only kube-scheduler can honour. kube-scheduler binds a Pod that has any."""
     return [] if spec.pod_template is None else scheduler_fields(spec.pod_template.spec)

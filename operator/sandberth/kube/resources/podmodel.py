@@ -69,6 +69,10 @@ class ContainerSpec(Slim):
     security_context: Any = None
 
 
+class DnsConfig(Slim):
+    nameservers: list[str] | None = None
+
+
 class PodSpec(Slim):
     containers: list[ContainerSpec]
     init_containers: list[ContainerSpec] | None = None
@@ -78,6 +82,7 @@ class PodSpec(Slim):
     resources: ResourceRequirements | None = None
     overhead: Quantities | None = None
     host_network: bool | None = None
+    dns_config: DnsConfig | None = None
     scheduler_name: str | None = None
     priority: int | None = None
     priority_class_name: str | None = None

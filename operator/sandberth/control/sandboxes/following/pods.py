@@ -100,6 +100,10 @@ class Pods:
             seconds_left = delay - _track_age_seconds(work, pod)
             if seconds_left > 0:
                 return min(recheck, Result(seconds_left))
+        # The gateway confirms a list within milliseconds, and one write can then say both that and Ready.
+        seconds_left = self._state.networks.seconds_until_confirmed(work.uid)
+        if seconds_left > 0 and not pod.deleting:
+            return min(recheck, Result(seconds_left))
         return min(recheck, await self._update_status(work, pod))
 
     async def _update_status(self, work: Work, pod: PodFacts) -> Result:

@@ -1,0 +1,427 @@
+"""Tests what the replicas of the gateway are told, and when a list counts as confirmed or interrupted."""
+
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.eventhandlers import EventHandlers
+from sandberth.control.network.hostlists import MAX_REFUSAL_LENGTH, MAX_STATUS_DELAY_SECONDS, HostLists
+from sandberth.control.network.replicas import FIRST_DIAL_SECONDS, REDIAL_SECONDS
+from sandberth.control.settings import Settings
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.kube import names
+from sandberth.kube.gatewayfeed import MAX_REFUSED, Entry, Report
+from sandberth.kube.names import Network, Phase, PlacedReason
+from sandberth.kube.resources.network import NamespaceFacts
+from sandberth.kube.resources.sandbox import GatewayStatus
+from tests.unit.pods import a_running_pod
+
+SERVICE = "10.96.0.53"
+BOX = "10.0.0.1"
+FIRST = "10.1.0.1"
+SECOND = "10.1.0.2"
+
+
+class World:
+    """A cache with a namespace that allows hosts, and two ready replicas, which are named by their addresses."""
+
+    def __init__(self, replicas=(FIRST, SECOND)):
+        self.now_s = 0.0
+        self.requeued = []
+        self.links = {}
+        self._versions = count(1)
+        settings = Settings(trust_network_policies=True)
+        self.state = State(settings, SimpleNamespace(client=None), Metrics(), now_s=lambda: self.now_s)
+        EventHandlers(self.state).connect()
+        self.networks = self.state.networks
+        self.networks.why_unreadable = lambda: ""
+        self.state.stores.pods.subscribe(self.networks.gateway.apply_pod)
+        self.networks.gateway.record_lookup(SERVICE)
+        self.allow_internet(allowed=True)
+        for address in replicas:
+            self.replica(address)
+
+    def lead(self, *connected):
+        self.lists = HostLists(self.state, self.requeued.append)
+        for address in connected:
+            self.connect(address)
+        return self
+
+    def allow_internet(self, *, allowed):
+        self.networks.namespaces.observe(
+            NamespaceFacts("ns", "team", next(self._versions), Network.OPEN, allowed, False)
+        )
+
+    def _store_pod(self, uid, **fields):
+        pod = a_running_pod(uid=uid, name=uid, resource_version=next(self._versions), **fields)
+        self.state.stores.pods.observe(pod)
+
+    def replica(self, address, **changes):
+        fields = {"namespace": names.NAMESPACE, "owner_uid": None, "attempt_id": None, "has_gateway_label": True}
+        self._store_pod(address, addresses=(address,), **(fields | changes))
+
+    def pod(self, uid="box", address=BOX, **changes):
+        fields = {"owner_uid": uid, "attempt_id": f"{uid}.1", "network": Network.HOSTS, "nameservers": (SERVICE,)}
+        self._store_pod(f"pod-{uid}", namespace="team", addresses=(address,), **(fields | changes))
+
+    def remove_pod(self, uid):
+        pods = self.state.stores.pods
+        pods.observe(pods.get(uid), deleted=True)
+
+    def sandbox(self, hosts=("a.test",), request=None, uid="box", status=None, network="Hosts"):
+        metadata = {"uid": uid, "name": uid, "namespace": "team", "resourceVersion": str(next(self._versions))}
+        metadata["annotations"] = {names.GATEWAY_REQUEST_ANNOTATION: request} if request else {}
+        spec = {"image": "busybox", "resources": {"cpu": 1, "memory": "1Gi"}, "network": network}
+        if hosts is not None:
+            spec["allowedHosts"] = list(hosts)
+        self.state.stores.observe_sandbox({"metadata": metadata, "spec": spec, "status": status or {}})
+
+    def start(self, uid="box", address=BOX, **fields):
+        self.sandbox(uid=uid, **fields)
+        self.pod(uid, address)
+
+    def connect(self, address, **report):
+        self.links[address] = self.lists.connect(address)
+        self.lists.take_report(self.links[address], Report(**report))
+
+    def exchange(self, address, **report):
+        """Send a replica its update, let it answer, and return the entries."""
+        update = self.lists.next_update(self.links[address])
+        self.lists.take_report(self.links[address], Report(**report))
+        return update.entries
+
+    def exchange_all(self):
+        self.exchange(SECOND)
+        return self.exchange(FIRST)
+
+    def wait(self, seconds):
+        self.now_s += seconds
+        self.lists.review_replicas()
+
+    def status(self, uid="box", phase=Phase.RUNNING):
+        return self.lists.status_of(self.state.stores.sandboxes.get(uid).parse(), phase) or GatewayStatus()
+
+
+def entry(*hosts, uid="box"):
+    return Entry(uid, frozenset(hosts))
+
+
+@pytest.fixture
+def world():
+    """The Sandbox `box` runs, and both replicas have confirmed its list."""
+    world = World().lead(FIRST, SECOND)
+    world.start()
+    world.exchange_all()
+    world.requeued.clear()
+    return world
+
+
+# --- what the replicas are told ---
+
+
+def test_replicas_get_names_in_one_spelling_and_then_only_changes(world):
+    world.start("other", "10.0.0.2", hosts=["PyPI.org.", "*.Debian.org", "https://stored.test"])
+
+    assert world.exchange_all() == {"10.0.0.2": entry("pypi.org", "*.debian.org", uid="other")}
+    assert world.status("other").allowed_hosts == ("pypi.org", "*.debian.org")
+    assert world.exchange_all() == {}
+
+
+def test_new_leader_sends_every_list_and_keeps_the_stored_status():
+    stored = {"allowedHosts": ["old.test"], "request": "1", "refused": ["x.test"], "interruption": "earlier"}
+    world = World()
+    world.start(request="2", status={"gateway": stored})
+    world.lead(FIRST, SECOND)
+    assert world.status().to_api() == stored
+
+    assert world.exchange_all() == {BOX: entry("a.test")}
+    assert world.status().to_api() == stored | {"allowedHosts": ["a.test"], "request": "2"}
+
+
+@pytest.mark.parametrize("change", [{"deleting": True}, {"phase": "Failed"}, {"owner_uid": None}, None])
+def test_address_loses_its_list_when_the_pod_ends_or_is_orphaned(world, change):
+    if change is None:
+        world.remove_pod("pod-box")
+    else:
+        world.pod(**change)
+
+    assert world.exchange_all() == {BOX: None}
+    assert world.status() == GatewayStatus(allowed_hosts=("a.test",))
+
+
+def test_warm_pod_gets_a_list_only_when_it_is_claimed(world):
+    world.sandbox(uid="other")
+    world.pod("other", "10.0.0.2", owner_uid=None)
+    assert world.exchange_all() == {}
+
+    world.pod("other", "10.0.0.2")
+
+    assert world.exchange_all() == {"10.0.0.2": entry("a.test", uid="other")}
+
+
+def test_pod_that_is_cached_before_its_sandbox_gets_its_list_later(world):
+    world.pod("other", "10.0.0.2")
+    world.sandbox(uid="other")
+
+    assert world.exchange_all() == {"10.0.0.2": entry("a.test", uid="other")}
+
+
+def test_sandbox_that_only_a_minimum_gives_hosts_reaches_nothing(world):
+    world.start("other", "10.0.0.2", hosts=None, network="Open")
+
+    assert world.exchange_all() == {"10.0.0.2": entry(uid="other")}
+
+
+def test_address_that_two_pods_show_serves_neither_until_one_has_ended(world):
+    world.start("other", hosts=["b.test"])
+    assert world.exchange_all() == {BOX: None}
+    assert world.status("other").allowed_hosts is None
+
+    world.pod(phase="Succeeded")
+
+    assert world.exchange_all() == {BOX: entry("b.test", uid="other")}
+    assert world.status("other").allowed_hosts == ("b.test",)
+
+
+def test_next_pod_gets_the_list_and_keeps_the_refusals(world):
+    world.exchange(FIRST, refused=[("box", "x.test")])
+    world.remove_pod("pod-box")
+    world.pod(address="10.0.0.2")
+
+    assert world.exchange_all() == {BOX: None, "10.0.0.2": entry("a.test")}
+    assert world.status() == GatewayStatus(allowed_hosts=("a.test",), refused=("x.test",))
+
+
+def test_withdrawing_allow_internet_empties_the_list_and_interrupts_for_good(world):
+    world.allow_internet(allowed=False)
+    assert world.exchange_all() == {BOX: entry()}
+    assert world.status().allowed_hosts == ()
+
+    world.allow_internet(allowed=True)
+
+    assert world.exchange_all() == {BOX: entry("a.test")}
+    assert names.ALLOW_INTERNET_LABEL in world.status().interruption
+
+
+def test_sandbox_under_a_minimum_of_isolated_is_answered_with_an_empty_list(world):
+    world.sandbox(uid="other", request="1")
+    world.pod("other", "10.0.0.2", network=Network.ISOLATED)
+
+    status = world.status("other")
+    assert (world.exchange_all(), status.allowed_hosts, status.request) == ({}, (), "1")
+    assert names.MINIMUM_NETWORK_LABEL in status.interruption
+
+
+@pytest.mark.parametrize(
+    "change", [{"namespace": "team"}, {"attempt_id": "x.1"}, {"has_gateway_label": False}, {"phase": "Failed"}]
+)
+def test_only_a_live_gateway_pod_of_the_administrator_may_connect(world, change):
+    world.replica(FIRST, **change)
+
+    assert world.lists.connect(FIRST) is None
+    assert world.lists.connect(BOX) is None
+
+
+def test_deleted_sandbox_leaves_nothing_behind(world):
+    sandboxes = world.state.stores.sandboxes
+    sandboxes.observe(sandboxes.get("box"), deleted=True)
+    assert world.exchange_all() == {BOX: None}
+
+    world.remove_pod("pod-box")
+
+    assert (world.lists._records, world.lists._holders, world.lists._unconfirmed) == ({}, {}, {})
+
+
+# --- confirmations ---
+
+
+@pytest.mark.parametrize("hosts", [("a.test",), ("b.test",), ()])
+def test_request_is_repeated_only_when_every_replica_has_answered(world, hosts):
+    world.sandbox(hosts, request="1")
+    world.exchange(FIRST)
+    assert (world.status(), world.requeued) == (GatewayStatus(allowed_hosts=("a.test",)), [])
+
+    world.exchange(SECOND)
+
+    assert (world.status(), world.requeued) == (GatewayStatus(allowed_hosts=hosts, request="1"), ["box"])
+
+
+def test_answer_to_an_earlier_update_confirms_no_later_change(world):
+    world.lists.next_update(world.links[FIRST])
+    world.sandbox(request="1")
+    world.lists.take_report(world.links[FIRST], Report())
+    world.exchange(SECOND)
+
+    assert world.status().request is None
+
+
+def test_lost_replica_holds_confirmations_back_while_its_pod_is_ready(world):
+    world.lists.disconnect(world.links[SECOND])
+    world.sandbox(request="1")
+    world.exchange(FIRST)
+    world.wait(REDIAL_SECONDS)
+    assert world.status().request is None
+
+    world.replica(SECOND, ready=False)
+
+    assert (world.status().request, world.status().interruption) == ("1", "the gateway has lost a replica")
+
+
+def test_status_waits_for_a_confirmation_only_briefly(world):
+    assert world.lists.seconds_until_confirmed("box") == 0
+    world.sandbox(request="1")
+    assert world.lists.seconds_until_confirmed("box") == MAX_STATUS_DELAY_SECONDS
+
+    world.wait(MAX_STATUS_DELAY_SECONDS)
+
+    assert world.lists.seconds_until_confirmed("box") == 0
+
+
+def test_starting_sandbox_shows_its_list_only_on_request(world):
+    assert world.status(phase=Phase.STARTING) == GatewayStatus()
+
+    world.sandbox(request="1")
+    world.exchange_all()
+
+    assert world.status(phase=Phase.STARTING).request == "1"
+
+
+# --- interruptions ---
+
+
+def test_replica_that_dials_again_in_time_gets_all_lists_and_interrupts_nobody(world):
+    old = world.links[FIRST]
+    world.lists.disconnect(old)
+    world.wait(REDIAL_SECONDS - 1)
+    world.connect(FIRST)
+    world.wait(FIRST_DIAL_SECONDS)
+
+    assert not world.lists.is_current(old)
+    assert (world.exchange(FIRST), world.status().interruption) == ({BOX: entry("a.test")}, None)
+
+
+def test_restart_of_a_replica_interrupts_the_running_and_just_ended_sandboxes(world):
+    world.start("long-ended", "10.0.0.2")
+    world.start("just-ended", "10.0.0.3")
+    world.pod("long-ended", "10.0.0.2", phase="Failed")
+    world.exchange_all()
+    world.pod("just-ended", "10.0.0.3", phase="Failed")
+
+    world.connect(FIRST, has_crashed=True)
+
+    interruptions = [world.status(uid).interruption for uid in ("box", "just-ended", "long-ended")]
+    assert interruptions == [*["a replica of the gateway has restarted"] * 2, None]
+
+
+def test_replica_that_stops_in_order_interrupts_only_its_connected_sandboxes(world):
+    world.start("other", "10.0.0.2")
+    world.replica(FIRST, deleting=True)
+    world.exchange(FIRST, busy=["other", "unknown"])
+    world.lists.disconnect(world.links[FIRST])
+    world.wait(FIRST_DIAL_SECONDS)
+
+    assert world.status().interruption is None
+    assert "has stopped" in world.status("other").interruption
+
+
+def test_loss_of_the_last_replica_interrupts_all_and_those_that_start_later(world):
+    for address in (FIRST, SECOND):
+        world.exchange(address, busy=[])
+        world.lists.disconnect(world.links[address])
+        world.remove_pod(address)
+    assert "lost a replica" in world.status().interruption
+
+    world.start("later", "10.0.0.2")
+    world.wait(FIRST_DIAL_SECONDS)
+
+    assert "lost a replica" in world.status("later").interruption
+
+
+@pytest.mark.parametrize(("replicas", "connected"), [((FIRST, SECOND), (FIRST,)), ((), ())])
+def test_new_leader_interrupts_if_a_replica_does_not_dial_or_none_is_left(replicas, connected):
+    world = World(replicas)
+    world.start()
+    world.lead(*connected)
+    world.wait(FIRST_DIAL_SECONDS - 1)
+    assert world.status().interruption is None
+
+    world.wait(1)
+
+    assert "lost a replica" in world.status().interruption
+
+
+def test_overloaded_replica_interrupts_only_the_sandboxes_that_it_names(world):
+    world.start("other", "10.0.0.2")
+
+    world.exchange(FIRST, starved=["other"])
+
+    assert world.status().interruption is None
+    assert "overloaded" in world.status("other").interruption
+
+
+def test_new_address_of_the_gateway_interrupts_running_pods_and_rules_out_warm_ones(world):
+    pod = world.state.pod_of("box")
+    assert not world.networks.is_unusable(pod)
+
+    world.networks.gateway.record_lookup("10.96.0.54")
+
+    assert world.networks.is_unusable(pod)
+    assert "old address" in world.status().interruption
+
+
+# --- refusals ---
+
+
+def test_flood_of_refusals_causes_a_bounded_number_of_writes(world):
+    for number in range(100):
+        for address in (FIRST, SECOND):
+            world.exchange(address, refused=[("box", f"{number}.test"), ("unknown", "x.test")])
+
+    assert world.status().refused == tuple(f"{number}.test" for number in range(MAX_REFUSED))
+    assert world.requeued == ["box"] * MAX_REFUSED
+
+
+def test_refusal_becomes_short_printable_text(world):
+    world.exchange(FIRST, refused=[("box", "a\x1b[2J\n\u202e" + "b" * 1000)])
+
+    assert world.status().refused == ("a?[2J??".ljust(MAX_REFUSAL_LENGTH, "b"),)
+
+
+def test_refusal_reaches_a_sandbox_that_has_just_ended(world):
+    world.pod(phase="Failed")
+    world.sandbox(status={"phase": "Failed"})
+
+    world.exchange(FIRST, refused=[("box", "x.test")])
+
+    assert world.status(phase=Phase.FAILED).refused == ("x.test",)
+
+
+# --- new Pods ---
+
+
+def test_new_pod_waits_until_a_replica_is_ready_and_the_address_is_known():
+    world = World(replicas=())
+    networks = world.networks
+    networks.gateway.record_lookup()
+    woken = []
+    networks.subscribe(woken.append)
+    steps = {
+        "gateway.enabled": lambda: None,
+        "none of its replicas is ready": lambda: world.replica(FIRST, ready=False),
+        "cannot find it: no DNS": lambda: (world.replica(FIRST), networks.gateway.record_lookup(problem="no DNS")),
+    }
+    for words, step in steps.items():
+        step()
+        obstacle = networks.prepare("team", Network.HOSTS)
+        assert (obstacle.reason, words in obstacle.message) == (PlacedReason.GATEWAY_MISSING, True)
+    woken.clear()
+
+    networks.gateway.record_lookup(SERVICE)
+    assert networks.prepare("team", Network.HOSTS).message == "the NetworkPolicies are being written"
+    world.remove_pod(FIRST)
+
+    assert woken == ["team", "team"]
+    assert "not installed" in networks.prepare("team", Network.HOSTS).message
+    assert networks.prepare("team", Network.INTERNET).reason != PlacedReason.GATEWAY_MISSING
