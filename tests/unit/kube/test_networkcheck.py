@@ -2,9 +2,12 @@
 
 import pytest
 
+from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.kube import names
+from sandberth.kube.podbuilding.building import build_pod
 from sandberth.kube.podbuilding.networkcheck import NetworkCheck, hint_for_refusal
 from sandberth.kube.resources.poddecoding import convert_pod
+from tests.unit.sandbox_specs import a_sandbox, a_template
 
 CHECK = NetworkCheck("tools.example/sandberth:1", ("10.96.0.7",))
 
@@ -75,3 +78,19 @@ def test_failed_pull_of_the_check_is_a_failed_start_that_names_the_operators_ima
 def test_refusal_gets_a_hint_only_if_it_may_concern_the_check(refusal, has_hint):
     assert (CHECK.image in hint_for_refusal(a_pod(), refusal)) == has_hint
     assert hint_for_refusal({"spec": {"containers": []}}, refusal) == ""
+
+
+def test_hosts_pod_gets_the_check_by_address_and_the_gateway_as_its_only_nameserver():
+    spec = a_template() | {"network": "Hosts"}
+    spec["podTemplate"]["spec"]["dnsConfig"] = {"options": [{"name": "edns0"}]}
+    sandbox = a_sandbox(spec)
+    closed = {"network": names.Network.HOSTS, "check": CHECK, "gateway": "10.96.0.53"}
+
+    pod = build_pod(
+        sandbox, 1, requirements_of(sandbox.spec), node_name="a", node_uid="u", overcommit_percent=100, **closed
+    )
+
+    assert "10.96.0.7" in check_of(pod)["command"]
+    assert pod["spec"]["dnsPolicy"] == "None"
+    assert pod["spec"]["dnsConfig"] == {"options": [{"name": "edns0"}], "nameservers": ["10.96.0.53"]}
+    assert convert_pod(pod).nameservers == ("10.96.0.53",)

@@ -101,7 +101,7 @@ class HostLists:
 
     def _record_if_isolated(self, sandbox: Sandbox) -> _Record | None:
         """Answer the requests of a Sandbox that a namespace's minimum keeps from the gateway."""
-        if sandbox.spec.network != Network.HOSTS:
+        if sandbox.spec.network != Network.HOSTS.value:
             return None
         pod = self._state.pod_of(sandbox.uid)
         if pod is None or pod.network is not Network.ISOLATED:
@@ -139,7 +139,7 @@ class HostLists:
         if self._gateway.address != self._gateway_address:
             self._gateway_address = self._gateway.address
             self._review_all()
-        self._confirm()
+        self.review_replicas()
 
     def _allows_hosts(self, namespace: NamespaceFacts | None) -> bool:
         return namespace is not None and self._state.networks.allows_internet(namespace)

@@ -56,10 +56,15 @@ class Links:
         link.lost_at_s = now_s + REDIAL_SECONDS if link.busy is None else now_s
 
     def remove_lost(self, now_s: float) -> list[Link]:
-        lost = [link for link in self._links.values() if link.lost_at_s <= now_s]
+        lost = [link for link in self._links.values() if self._is_lost(link, now_s)]
         for link in lost:
             del self._links[link.replica_uid]
         return lost
+
+    def _is_lost(self, link: Link, now_s: float) -> bool:
+        is_disconnected = link.lost_at_s < inf
+        cannot_return = link.replica_uid not in self._gateway.replicas
+        return link.lost_at_s <= now_s or (is_disconnected and cannot_return)
 
     def announce(self, addresses: Iterable[str]) -> None:
         for link in self._links.values():

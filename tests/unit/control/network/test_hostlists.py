@@ -302,6 +302,17 @@ def test_replica_that_dials_again_in_time_gets_all_lists_and_interrupts_nobody(w
     assert (world.exchange(FIRST), world.status().interruption) == ({BOX: entry("a.test")}, None)
 
 
+def test_disconnected_replica_is_lost_at_once_when_its_pod_is_gone(world):
+    world.lists.disconnect(world.links[FIRST])
+    world.remove_pod(FIRST)
+    world.start("later", "10.0.0.2")
+    world.exchange(SECOND)
+    world.wait(FIRST_DIAL_SECONDS)
+
+    assert "lost a replica" in world.status().interruption
+    assert world.status("later") == GatewayStatus(allowed_hosts=("a.test",))
+
+
 def test_restart_of_a_replica_interrupts_the_running_and_just_ended_sandboxes(world):
     world.start("long-ended", "10.0.0.2")
     world.start("just-ended", "10.0.0.3")
