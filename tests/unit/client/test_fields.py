@@ -64,6 +64,7 @@ def test_every_sandbox_spec_field_can_be_set_by_a_keyword_argument() -> None:
     assert (spec.resources.cpu, spec.env[0].value, spec.ports[1].protocol) == ("0.500", "b", "UDP")
     words = (
         "network",
+        "allowed-hosts",
         "min-cpu",
         "memory-limit",
         "image-pull-policy",
