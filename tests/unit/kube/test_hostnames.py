@@ -70,7 +70,9 @@ def test_the_error_for_a_url_leaves_its_secrets_out():
     assert "secret" not in str(raised.value)
 
 
-def test_the_crd_has_the_same_limit():
+def test_the_crd_takes_every_stored_spelling_and_has_the_same_limit():
     crd = yaml.safe_load((Path(__file__).parents[3] / "crds/sandboxes.sandberth.dev.yaml").read_text())
     field = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["allowedHosts"]
     assert field["maxItems"] == MAX_ALLOWED_HOSTS
+    pattern = field["items"]["x-kubernetes-validations"][0]["rule"].split("'")[1]
+    assert all(re.fullmatch(pattern, stored) for stored in SPELLINGS.values())
