@@ -10,7 +10,7 @@ import pytest
 from harbor.environments.base import SandboxBuildFailedError
 from harbor.job import Job
 from harbor.models.job.config import JobConfig
-from harbor.models.task.config import EnvironmentConfig
+from harbor.models.task.config import EnvironmentConfig, NetworkPolicy
 from harbor.models.trial.error_policy import policy_for
 from harbor.models.trial.paths import TrialPaths
 
@@ -33,10 +33,15 @@ from sandberth.frameworks.harbor.jobs import job_for
 from sandberth.frameworks.harbor.options import Options, framework_of
 from sandberth.frameworks.harbor.planning import task_plan
 from sandberth.frameworks.harbor.reporting import RuntimeRequestError
-from sandberth.kube.resources.sandbox import SandboxStatus
+from sandberth.kube.resources.sandbox import GatewayStatus, SandboxStatus
 
 DONE = ExecResult(("sh",), 0, b"", b"")
 SIZED = {"docker_image": "a:1", "cpus": 2, "memory_mb": 2048, "storage_mb": 10240}
+INSTALLED_AGENT = {
+    "name": "claude-code",
+    "model_name": "anthropic/mock",
+    "env": {"ANTHROPIC_BASE_URL": "http://model.example:8000", "ANTHROPIC_API_KEY": "mock"},
+}
 
 
 @pytest.fixture
@@ -282,7 +287,7 @@ async def test_command_with_a_value_that_linux_cannot_pass_is_a_loss(started):
         await started().exec("true", env={"ARCHIVE": "a" * 140_000})
 
 
-async def run_job(folder, environments):
+async def run_job(folder, environments, agent=None, **options):
     """Run a real job with a task for each text of [environment], and return each trial's error."""
     for name, text in environments.items():
         files = {"task.toml": f'[environment]\ndocker_image = "a:1"\n{text}', "instruction.md": "", "tests/test.sh": ""}
@@ -292,10 +297,10 @@ async def run_job(folder, environments):
     config = JobConfig(
         jobs_dir=folder / "jobs",
         quiet=True,
-        agents=[{"name": "nop"}],
+        agents=[agent or {"name": "nop"}],
         verifier={"disable": True},
         tasks=[{"path": folder / name} for name in environments],
-        environment={"import_path": "sandberth.frameworks.harbor:SandberthEnvironment"},
+        environment={"import_path": "sandberth.frameworks.harbor:SandberthEnvironment", "kwargs": options},
     )
     result = await (await Job.create(config)).run()
     return {trial.task_name: trial.exception_info for trial in result.trial_results}
@@ -342,6 +347,70 @@ async def test_trial_whose_network_the_cluster_takes_away_is_not_graded_unless_i
     assert errors["offline"] is None
     assert errors["public"].exception_type == "RuntimeRequestError"
     assert "--ek accept_differences=true" in errors["public"].exception_message
+
+
+@pytest.fixture
+def listed(monkeypatch):
+    """Return the mock that stands for every trial's Sandbox. `lists` has each list that it was given."""
+    sandbox = AsyncMock(status=SandboxStatus(), lists=[])
+    sandbox.exec.return_value = DONE
+    sandbox.executor = Mock(cause_of_earlier_kill=AsyncMock(return_value=None))
+
+    def set_allowed_hosts(hosts, **_):
+        if sandbox.lists[-1:] != [hosts]:
+            sandbox.lists.append(hosts)
+
+    sandbox.set_allowed_hosts.side_effect = set_allowed_hosts
+    monkeypatch.setattr(AsyncClient, "create", AsyncMock(return_value=sandbox))
+    monkeypatch.setattr(Samples, "_look_up", AsyncMock())
+    monkeypatch.setattr(Samples, "delete", AsyncMock())
+    return sandbox
+
+
+async def test_installed_agent_of_a_closed_task_reaches_its_model_only_in_its_own_phase(listed, tmp_path):
+    errors = await run_job(tmp_path, {"closed": 'network_mode = "no-network"'}, INSTALLED_AGENT)
+
+    assert errors["closed"] is None
+    assert listed.lists == [[], ["model.example"], []]
+
+
+async def test_public_phases_have_all_hosts_if_differences_are_accepted(listed, tmp_path):
+    errors = await run_job(tmp_path, {"phases": '[agent]\nnetwork_mode = "no-network"'}, accept_differences=True)
+
+    assert errors["phases"] is None
+    assert listed.lists == [["*"], [], ["*"]]
+
+
+async def test_trial_whose_model_the_gateway_does_not_serve_is_not_graded(listed, tmp_path):
+    refused = ExecResult(("bash",), 1, b"", b"")
+    listed.exec.side_effect = lambda command, **_: refused if "model.example" in command else DONE
+
+    errors = await run_job(tmp_path, {"closed": 'network_mode = "no-network"'}, INSTALLED_AGENT)
+
+    assert errors["closed"].exception_type == "RuntimeRequestError"
+    assert "names model.example:8000" in errors["closed"].exception_message
+
+
+@pytest.mark.parametrize(
+    "end", [ExecResult(("sh",), 1, b"", b""), asyncio.CancelledError()], ids=["failure", "timeout"]
+)
+async def test_interruption_of_the_gateway_is_blamed_before_the_agent(started, end):
+    environment = started()
+    sandbox = environment._sample.sandbox
+    sandbox.status = SandboxStatus(gateway=GatewayStatus(interruption="a replica was lost"))
+    sandbox.exec.side_effect = [end]
+    listing = Plan({"allowed_hosts": ["a.example"]}, (Service("main"),))
+    environment._sample = RunningSample(framework_of(environment.options), sandbox, listing)
+
+    with pytest.raises(RuntimeRequestError, match="a replica was lost"):
+        await environment.exec("agent")
+
+
+def test_service_that_docker_would_exempt_from_the_list_is_a_difference(plan):
+    policy = NetworkPolicy(network_mode="allowlist", allowed_hosts=["a.example"])
+
+    with pytest.raises(ConfigError, match=r"services\.main has its own network.*accept_differences"):
+        plan("services: {main: {networks: [default]}}", network_policy=policy)
 
 
 async def test_unsupported_tasks_fail_their_own_trials(tmp_path):

@@ -32,11 +32,14 @@ def cluster_with(network, *remarks):
 
 
 @pytest.mark.parametrize("remarks", [(), (LONG_WARNING,)], ids=["plain", "cut message"])
-async def test_sample_that_asks_for_a_network_fails_and_is_deleted_if_it_is_isolated(remarks):
-    cluster = cluster_with(Network.ISOLATED, *remarks)
+@pytest.mark.parametrize(
+    ("network", "domains"), [(Network.ISOLATED, None), (Network.HOSTS, None), (Network.ISOLATED, ["a.example"])]
+)
+async def test_sample_that_asks_for_a_network_fails_and_is_deleted_if_it_is_closed(remarks, network, domains):
+    cluster = cluster_with(network, *remarks)
 
     with pytest.raises(starting.StartError, match=r"minimum-network.*--network.*ACCEPT_DIFFERENCES=true"):
-        await cluster.start()
+        await cluster.start(domains=domains)
 
     assert cluster.delete.await_count == len(cluster.created) == 1
 
@@ -63,11 +66,19 @@ async def test_sample_that_has_the_network_it_needs_starts_and_reads_its_pod_onl
     assert cluster.read_pod.await_count == (1 if remarks and mode == "bridge" else 0)
 
 
-async def test_isolated_sample_starts_with_a_warning_if_differences_are_accepted():
-    sample = await cluster_with(Network.ISOLATED).start(ACCEPTING)
+async def test_sample_with_a_list_starts_under_a_minimum_of_hosts():
+    sample = await cluster_with(Network.HOSTS, LONG_WARNING).start(domains=["a.example"])
+
+    assert not sample.plan.warnings
+
+
+@pytest.mark.parametrize("domains", [None, ["a.example"]])
+async def test_isolated_sample_starts_with_a_warning_if_differences_are_accepted(domains):
+    sample = await cluster_with(Network.ISOLATED).start(ACCEPTING, domains)
 
     (warning,) = sample.plan.warnings
     assert "Isolated" in warning
+    sample.sandbox.set_allowed_hosts.assert_not_called()
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,217 @@
+"""Tests that a sample is not scored if the gateway is missing, is interrupted, or does not serve one of its URLs."""
+
+import asyncio
+import subprocess
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from sandberth.client import ExecResult, ExecTimeout, SandboxTimeout
+from sandberth.frameworks.evaluations.compose import compose_plan
+from sandberth.frameworks.evaluations.hostlists import with_phases
+from sandberth.frameworks.evaluations.running import SampleLostError
+from sandberth.frameworks.evaluations.starting import StartError
+from sandberth.frameworks.evaluations.urls import Server, container_variables, is_served, listed_servers
+from sandberth.frameworks.inspect_ai.framework import INSPECT
+from sandberth.kube.resources.sandbox import GatewayStatus, SandboxStatus
+from tests.support.inspect_fakes import ACCEPTING, Cluster
+from tests.support.virtualtime import in_virtual_time
+
+MODEL = ["model.example"]
+URL = {"MODEL_URL": "http://model.example:8000/v1"}
+INTERRUPTED = SandboxStatus(gateway=GatewayStatus(interruption="a replica was lost"))
+
+
+class ClusterWithoutGateway(Cluster):
+    async def create(self, name, **fields):
+        missing = {"type": "Placed", "reason": "GatewayMissing", "message": "set gateway.enabled"}
+        self.obstacle = missing if fields.get("network") == "Hosts" else None
+        return await super().create(name, **fields)
+
+
+def ended(exit_code):
+    return ExecResult(("bash",), exit_code, b"", b"")
+
+
+@in_virtual_time
+async def test_sample_with_a_list_fails_at_once_without_the_gateway_and_names_both_remedies():
+    cluster = ClusterWithoutGateway()
+
+    with pytest.raises(StartError, match=r"gateway\.enabled.*ACCEPT_DIFFERENCES=true.*every public address"):
+        await asyncio.wait_for(cluster.start(domains=MODEL), 1)
+
+    assert cluster.delete.await_count == len(cluster.created) == 1
+
+
+@in_virtual_time
+async def test_only_samples_with_a_list_get_the_internet_without_the_gateway_if_differences_are_accepted():
+    cluster = ClusterWithoutGateway()
+
+    samples = [await cluster.start(ACCEPTING, domains) for domains in (MODEL, MODEL, [])]
+
+    assert [each["network"] for each in cluster.created] == ["Hosts", "Internet", "Internet", "Isolated"]
+    assert ["allowed_hosts" in each for each in cluster.created] == [True, False, False, False]
+    assert ["public address" in str(each.plan.warnings) for each in samples] == [True, True, False]
+
+
+@in_virtual_time
+async def test_list_that_docker_would_enforce_is_never_given_up():
+    def planner(images):
+        plan = compose_plan(INSPECT, {"services": {"default": {"image": "a:1"}}}, ACCEPTING, images)
+        return with_phases(INSPECT, plan, [MODEL])
+
+    cluster = ClusterWithoutGateway()
+
+    with pytest.raises(StartError, match=r"gateway\.enabled$"):
+        await cluster.samples.start(planner, "task", "sample")
+
+    assert len(cluster.created) == 1
+
+
+async def test_sample_without_a_list_makes_no_request_for_the_gateway():
+    cluster = Cluster()
+    sample = await cluster.start()
+    sample.sandbox.exec.reset_mock()
+
+    await sample.change_hosts(["*"])
+    await sample.check_urls(URL)
+    await sample.check_urls_of_harness()
+    await sample.raise_if_interrupted()
+    await sample.look_back()
+
+    assert cluster.requests == ["create"]
+    sample.sandbox.exec.assert_not_called()
+
+
+async def test_list_is_confirmed_at_the_start_and_the_latest_one_at_the_end():
+    cluster = Cluster()
+    sample = await cluster.start(domains=MODEL)
+
+    await sample.change_hosts(["localhost"])
+    await sample.look_back()
+
+    assert cluster.requests == ["create", "allow ['model.example']", "allow []", "allow []"]
+    assert not sample.loss
+
+
+@pytest.mark.parametrize("variables", [{}, ACCEPTING])
+async def test_interruption_that_only_the_confirmation_reveals_loses_the_sample(variables):
+    sample = await Cluster().start(variables, MODEL)
+    sample.sandbox.set_allowed_hosts.side_effect = lambda *_, **__: setattr(sample.sandbox, "status", INTERRUPTED)
+
+    await sample.look_back()
+
+    assert "a replica was lost" in sample.loss
+
+
+async def test_list_that_is_not_confirmed_loses_the_sample():
+    sample = await Cluster().start(domains=MODEL)
+    sample.sandbox.set_allowed_hosts.side_effect = SandboxTimeout("default", "box", "has no confirmation")
+
+    with pytest.raises(SampleLostError, match="has no confirmation"):
+        await sample.change_hosts([])
+
+
+@pytest.mark.parametrize("variables", [{}, ACCEPTING])
+@pytest.mark.parametrize("source", ["command", "container", "harness"])
+async def test_url_that_the_gateway_does_not_serve_loses_the_sample(monkeypatch, variables, source):
+    monkeypatch.setattr("os.environ", URL if source == "harness" else {})
+    sample = await Cluster().start(variables, MODEL, environment=URL if source == "container" else {})
+    sample.sandbox.exec.return_value = ended(1)
+    check_command = partial(sample.check_urls, URL if source == "command" else {})
+    check = sample.check_urls_of_harness if source == "harness" else check_command
+
+    with pytest.raises(SampleLostError, match=r"MODEL_URL names model\.example:8000.*gateway\.endpoints"):
+        await check()
+
+
+async def test_each_server_is_checked_once():
+    sample = await Cluster().start(domains=MODEL)
+    sample.sandbox.exec.reset_mock()
+
+    await sample.check_urls(URL)
+    await sample.check_urls({"JUDGE_URL": "http://model.example:8000/judge"})
+
+    sample.sandbox.exec.assert_called_once()
+
+
+async def test_url_that_cannot_be_checked_without_bash_is_a_difference():
+    strict = await Cluster().start(domains=MODEL)
+    accepting = await Cluster().start(ACCEPTING, MODEL)
+    strict.sandbox.exec.return_value = accepting.sandbox.exec.return_value = ended(127)
+
+    await accepting.check_urls(URL)
+    with pytest.raises(SampleLostError, match=r"without bash.*ACCEPT_DIFFERENCES"):
+        await strict.check_urls(URL)
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "server"),
+    [
+        ("OPENAI_API_BASE", "https://user:key@Model.Example./v1", ("model.example", 443)),
+        ("OLLAMA_HOST", "model.example:11434", ("model.example", 11434)),
+        ("https_proxy", "http://192.0.2.1", ("192.0.2.1", 80)),
+        ("NO_PROXY", "a.example:80", None),
+        ("DATA_URL", "s3://bucket/key", None),
+        ("APP_URL", "http://localhost:3000", None),
+        ("APP_URL", "http://[::1]:3000", None),
+        ("APP_HOST", "0.0.0.0:3000", None),
+        ("APP_URL", "http://[broken:port", None),
+        ("PROMPT", "https://a.example", None),
+    ],
+)
+def test_only_variables_that_name_a_remote_server_are_checked(name, value, server):
+    assert list(listed_servers([(name, value)], ["*"])) == ([(name, server)] if server else [])
+
+
+def test_server_that_the_task_itself_forbids_is_not_checked():
+    assert not list(listed_servers(URL.items(), ["other.example"]))
+
+
+def test_variables_of_all_services_are_checked():
+    services = {"default": {"image": "a:1"}, "judge": {"image": "a:1", "environment": URL}}
+
+    variables = container_variables(compose_plan(INSPECT, {"services": services}, {}).fields)
+
+    assert URL.items() <= set(variables)
+
+
+async def run_here(command, **_):
+    done = await asyncio.to_thread(subprocess.run, command, check=False, timeout=60)
+    return ended(done.returncode)
+
+
+@pytest.mark.parametrize(("status", "expected"), [("204 No Content", True), ("403 Forbidden", False), ("", False)])
+async def test_server_is_served_only_if_the_gateway_answers_204(status, expected):
+    requests = []
+
+    async def answer(reader, writer):
+        requests.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(f"HTTP/1.0 {status}\r\n\r\n".encode() if status else b"")
+        writer.close()
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as gateway:
+        # This spelling of the loopback address passes for a name, and needs no nameserver.
+        server = Server("0x7f000001", gateway.sockets[0].getsockname()[1])
+
+        assert await is_served(SimpleNamespace(exec=run_here), None, server) is expected
+
+    assert requests == [b"OPTIONS / HTTP/1.0\r\nHost: 0x7f000001\r\nMax-Forwards: 0\r\n\r\n"]
+
+
+async def test_service_of_the_sandbox_counts_as_served_even_if_it_does_not_listen_yet():
+    gateway = await asyncio.start_server(lambda *_: None, "127.0.0.1", 0, start_serving=False)
+
+    async with gateway:
+        server = Server("localhost", gateway.sockets[0].getsockname()[1])
+
+        assert await is_served(SimpleNamespace(exec=run_here), None, server)
+
+
+@pytest.mark.parametrize("host", ["192.0.2.1", "2001:db8::1", "silent.example"])
+async def test_address_or_port_without_an_answer_is_not_served(host):
+    async def time_out(*_, **__):
+        raise ExecTimeout(("bash",), 20, killed=True)
+
+    assert await is_served(SimpleNamespace(exec=time_out), None, Server(host, 8000)) is False
