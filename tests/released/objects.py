@@ -9,13 +9,14 @@ may skip versions. Run this at the released commit; it creates and removes a loc
 import json
 import os
 import signal
+import socket
 import sys
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from sandberth import Client
-from sandberth.kube import names
+from sandberth.kube import gatewayfeed, names
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support.harness import Objects, operator_program, reporter_program, wait_for
@@ -37,6 +38,10 @@ OPERATORS_HOME = "sandberth-system"
 POOLS = {"at-once": "AtOnce", "on-claim": "OnClaim"}
 # CLOSED maps each test namespace to the network of its Sandboxes and its pool.
 CLOSED = {"isolated": "Isolated", "internet": "Internet"}
+HOSTS_HOME = "hosts"
+# The feed's port is fixed, so each process takes a loopback address of its own.
+GATEWAY_ADDRESS = "127.65.{}.{}".format(*divmod(os.getpid() % 2**16, 256))
+FINDS_GATEWAY = {"SANDBERTH_GATEWAY_ADDRESS": GATEWAY_ADDRESS}  # Unlike the option, this suits old releases too.
 ALLOWS_INTERNET = {"sandberth.dev/allow-internet": "true"}
 PHASES = ("pending", "starting", "running", "succeeded", "failed", "terminating")
 FLAGS = {"sandbox-placement-id-reconciliation": "true", "best-of-k-sample-size": "5", "best-of-k-cpu-ceiling": "90"}
@@ -65,7 +70,7 @@ def cluster_of_two_nodes(prefix="released"):
 
 def a_home(objects, name):
     """Create a namespace, and return the helper for its Sandboxes."""
-    labels = ALLOWS_INTERNET if CLOSED.get(name) == "Internet" else {}
+    labels = ALLOWS_INTERNET if CLOSED.get(name) == "Internet" or name == HOSTS_HOME else {}
     objects.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}})
     wait_for(lambda: objects.get("ServiceAccount", "default", name), what="the default service account")
     return Sandboxes(objects, name)
@@ -151,6 +156,52 @@ def add_runtime_class(objects):
     sandboxes.apply("cold", placement=on(NODE), annotations={names.REQUIRES_RUNTIME_CLASS_ANNOTATION: "true"}, **fields)
     sandboxes.has_phase("Running", "cold")
     _add_pool(sandboxes, fields, start="OnClaim")
+
+
+def add_min_cpu(objects):
+    """Add a cold Sandbox and a pool that reserve their CPU."""
+    sandboxes = a_home(objects, "reserving")
+    fields = {"resources": SMALL["resources"] | {"minCpu": "100m"}}
+    sandboxes.apply("cold", placement=on(NODE), annotations={names.REQUIRES_MIN_CPU_ANNOTATION: "true"}, **fields)
+    sandboxes.has_phase("Running", "cold")
+    _add_pool(sandboxes, fields, start="OnClaim")
+
+
+def add_allowed_hosts(objects):
+    """Add a pool with the network Hosts, and a cold Sandbox with a list and with every field of `status.gateway`."""
+    sandboxes = a_home(objects, HOSTS_HOME)
+    guards = dict.fromkeys((names.REQUIRES_NETWORK_ANNOTATION, names.REQUIRES_ALLOWED_HOSTS_ANNOTATION), "true")
+    annotations = guards | {names.GATEWAY_REQUEST_ANNOTATION: "first"}
+    _add_gateway_pod(objects)
+    uid = sandboxes.apply(
+        "cold", placement=on(NODE), annotations=annotations, network="Hosts", allowedHosts=["PyPI.org.", "*.a.test"]
+    )
+    sandboxes.has_phase("Running", "cold", 60)
+    _add_pool(sandboxes, {"network": "Hosts"}, start="OnClaim")
+    report = gatewayfeed.Report(has_crashed=True, refused=[(uid, "b.test is not in spec.allowedHosts")])
+    with socket.create_connection((GATEWAY_ADDRESS, gatewayfeed.PORT), 20) as feed, feed.makefile("rb") as updates:
+
+        def report_until_stored():
+            feed.sendall(gatewayfeed.line_of(report))
+            updates.readline()
+            stored_fields = sandboxes.status("cold").get("gateway", {}).keys()
+            return stored_fields == {"allowedHosts", "request", "refused", "interruption"}
+
+        wait_for(report_until_stored, 60, "status.gateway is complete")
+        wait_for(lambda: "interruption" in sandboxes.status("claimed").get("gateway", {}))
+
+
+def _add_gateway_pod(objects):
+    """Add a ready replica that no node runs, with the address from which this machine connects to itself."""
+    metadata = {"name": names.GATEWAY, "namespace": OPERATORS_HOME, "labels": {names.APP_NAME_LABEL: names.GATEWAY}}
+    context = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
+    privileges = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
+    containers = [{"name": "gateway", "image": "sandberth", "securityContext": privileges}]
+    spec = {"schedulerName": "nobody", "securityContext": context, "containers": containers}
+    ready = {"type": "Ready", "status": "True"}
+    status = {"podIP": "127.0.0.1", "podIPs": [{"ip": "127.0.0.1"}], "conditions": [ready]}
+    objects.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+    objects.patch("Pod", names.GATEWAY, {"status": status}, OPERATORS_HOME, status=True)
 
 
 def add_failing_node(cluster, objects):
@@ -273,6 +324,7 @@ def record(file):
         cluster.add_node(BUSY_NODE)
         objects = Objects(cluster, Path(scratch) / "cache.json")
         operator = operator_program(cluster, Path(scratch), *ASKS_FOR_NODES, lease_duration="3s")
+        operator.environment = FINDS_GATEWAY
         reporter = reporter_program(cluster, Path(scratch), "--usage", "requests")
         try:
             operator.restart()
@@ -290,14 +342,17 @@ def record(file):
             add_pod_that_was_unbound(objects)
             add_evictions(objects)
             add_fractional_cpu(objects)
+            add_min_cpu(objects)
+            add_allowed_hosts(objects)
             reporter.process.send_signal(signal.SIGUSR1)
-            node_is_seen_as(objects, sandboxes=18, unconfirmed=0)
+            node_is_seen_as(objects, sandboxes=22, unconfirmed=0)
             node_is_seen_as(objects, BUSY_NODE, sandboxes=2, unconfirmed=0)
             reporter.kill()
             saturate_busy_node(objects)
         finally:
             reporter.kill()
             operator.kill()
+        objects.delete("Pod", names.GATEWAY, OPERATORS_HOME)
         save(file, objects)
 
 
