@@ -41,6 +41,7 @@ A resumable command whose connection is lost after step 3:
 1. The listener (`listen.sh`) sees its input end, and kills the senders. The command runs on, and its output goes only
    to the files (`store.sh`). If the connection has merely fallen silent, it may block until a follower kills them.
 2. `wrapped.py` learns of the loss from `connections.py`, which waits a minute for a silent connection.
+   Silence behind the API server shows only after the timeout, when the result of an ended command is overdue.
 3. `resuming.py` tries for 120 s to open a follower, and tells it how many bytes of each stream have arrived.
 4. The follower (`store.sh`) sends the rest of both files as they grow. So the caller gets each byte once, and then the
    exit code, even if the command has ended meanwhile. A follower can be lost and replaced too.

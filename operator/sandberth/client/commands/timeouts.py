@@ -42,6 +42,10 @@ class Timer:
     def has_expired(self) -> bool:
         return self._expiry is not None
 
+    @property
+    def expires_at(self) -> float | None:
+        return None if self._alarm is None else self._alarm.when()
+
     def had_expired_at(self, moment: float) -> bool:
         return self._alarm is not None and self._alarm.when() < moment
 

@@ -21,8 +21,10 @@ from sandberth.client.errors import ExecError, ExecInterrupted, ExecTimeout
 from sandberth.core.errors import SandberthError
 
 _LATE_START_SECONDS = 5.0
+_LATE_RESULT_SECONDS = 3.0
 _RELEASE_SECONDS = 2.0
 _LAST_KILL_SECONDS = 10.0  # How long to try to kill a command after reconnecting has failed.
+_SILENCE = "its connection is silent, or a process has stopped the helpers around it"
 
 
 class WrappedDriver:
@@ -110,12 +112,14 @@ class WrappedDriver:
         was_heard_after_timeout = self._supervisor.timer.had_expired_at(self._connection.socket.heard_at)
         is_connected = was_heard_after_timeout and not self._resumer.has_connection_failed
         has_wrapper_failed = self._resumer.has_wrapper_died or is_connected
-        cause = self._first_symptom or "its connection is silent, or a process has stopped the helpers around it"
+        cause = self._first_symptom or _SILENCE
         symptom = f"{self.state.program} has no result long after its timeout: {cause}"
         await self._supervisor.interrupt(symptom, has_wrapper_failed=has_wrapper_failed)
 
     async def _interrupt(self, symptom: str, kill_seconds: float = SCRIPT_SECONDS) -> NoReturn:
-        await self._supervisor.interrupt(symptom, kill_seconds, has_wrapper_failed=self._resumer.has_wrapper_died)
+        is_result_withheld = self._resumer.has_found_no_result and not self._resumer.has_connection_failed
+        has_wrapper_failed = self._resumer.has_wrapper_died or is_result_withheld
+        await self._supervisor.interrupt(symptom, kill_seconds, has_wrapper_failed=has_wrapper_failed)
 
     async def abandon(self) -> None:
         """Kill the command unless it has ended."""
@@ -155,6 +159,18 @@ class WrappedDriver:
     def _awaits_input(self) -> bool:
         return self.takes_input and not self.input.is_closed
 
+    @property
+    def _doubts_connection_at(self) -> float | None:
+        """When to ask a follower for an overdue result.
+
+        The API server goes on answering pings if only its stream to the kubelet has fallen silent.
+        """
+        expires_at = self._supervisor.timer.expires_at
+        can_resume = self._shell.preparation.stores_output and not self._awaits_input
+        if expires_at is None or not can_resume or self._has_lost_connection:
+            return None
+        return max(expires_at, asyncio.get_running_loop().time()) + _LATE_RESULT_SECONDS
+
     async def _send(self, message: bytes) -> None:
         if self.state.is_over or self._reports.end is not None:
             raise self.state.error or ExecInterrupted(f"{self.state.program} has ended and takes no more input")
@@ -169,7 +185,16 @@ class WrappedDriver:
         return self._reports.start
 
     async def _receive(self, seconds: float | None) -> None:
-        match await self._connection.receive(seconds):
+        limit = asyncio.timeout_at(self._doubts_connection_at)
+        try:
+            async with limit:
+                message = await self._connection.receive(seconds)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            await self._resume_or_fail(f"{self.state.program} sent no result: {_SILENCE}")
+            return
+        match message:
             case Chunk() as chunk:
                 await self._handle_output(chunk)
             case FinalStatus(content):

@@ -4,11 +4,12 @@ import asyncio
 import shutil
 import sys
 import time
+from unittest.mock import AsyncMock
 
 import pytest
 
 from sandberth import ExecInterrupted, WrapperKilled
-from sandberth.client.commands import containers, patience, resuming
+from sandberth.client.commands import containers, patience, resuming, wrapped
 from sandberth.kube.api import websocket
 from tests.support.processes import until
 from tests.unit.client.local_node import local_sandbox
@@ -115,6 +116,42 @@ async def test_silent_outage_is_neither_a_timeout_nor_blamed_on_the_command(node
         await running
     assert type(raised.value) is ExecInterrupted
     assert time.monotonic() - began_at < TIMEOUT_SECONDS + RECONNECT_SECONDS + 0.5
+
+
+@in_dash_only
+async def test_stream_that_falls_silent_behind_the_api_server_costs_no_result(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(wrapped, "_LATE_RESULT_SECONDS", 0.2)
+    monkeypatch.setattr(websocket, "PING_SECONDS", 0.3)
+    script = "echo early; sleep 0.2; touch started; until [ -e silent ]; do sleep 0.02; done; echo late; exit 3"
+    async with local_sandbox(node, reconnect_timeout=15) as sandbox:
+        running = asyncio.create_task(sandbox.exec(["sh", "-c", script], timeout=TIMEOUT_SECONDS))
+        await until((tmp_path / "started").exists)
+
+        for stream in node.streams:
+            stream.send_bytes = AsyncMock()  # The API server still answers pings.
+        (tmp_path / "silent").touch()
+
+        result = await running
+    assert (result.exit_code, result.stdout) == (3, "early\nlate\n")
+
+
+@in_dash_only
+@pytest.mark.parametrize("do_followers_fail", [False, True])
+async def test_command_that_stops_the_helpers_is_still_blamed_after_a_follower(
+    node, impatient_sandbox, monkeypatch, do_followers_fail
+):
+    def fail_followers(data):
+        is_failing = do_followers_fail and b"\nsb_follow " in data
+        if is_failing:
+            node.processes[-1].stdin.write(b"exit 1\n")
+        return not is_failing
+
+    monkeypatch.setattr(wrapped, "_LATE_RESULT_SECONDS", 0.1)
+    node.before_input = fail_followers
+    script = "sleep 0.2;" + SIGNAL_HELPERS.format("STOP")
+
+    with pytest.raises(WrapperKilled):
+        await impatient_sandbox.exec(["sh", "-c", script], timeout=1)
 
 
 @in_dash_only
