@@ -1,0 +1,82 @@
+"""Takes the lists from the leading operator, and reports to it. Without an operator, the last lists stay in force."""
+
+import asyncio
+import logging
+from contextlib import suppress
+
+import msgspec
+
+from sandberth.gateway import metrics
+from sandberth.gateway.callers import Callers
+from sandberth.kube import gatewayfeed
+from sandberth.kube.gatewayfeed import MAX_LINE_BYTES, SILENCE_SECONDS, Report, Update, line_of
+
+LOG = logging.getLogger(__name__)
+_DIAL_SECONDS = 1.0
+_REDIAL_SECONDS = 0.1  # Only the leader listens, so half of all tries fail.
+_LAST_REPORT_SECONDS = 3.0
+
+
+class Follower:
+    def __init__(self, callers: Callers, *, has_crashed: bool) -> None:
+        self._callers = callers
+        self._has_crashed = has_crashed
+        self._has_reported_idle = asyncio.Event()
+        self._is_connected = False
+        self.is_fed = asyncio.Event()
+        self.is_stopping = asyncio.Event()
+        metrics.OPERATOR_CONNECTED.set_function(lambda: self._is_connected)
+
+    async def follow(self, operator: str, port: int = gatewayfeed.PORT) -> None:
+        """Dial the operator again and again, until cancelled."""
+        while True:
+            try:
+                async with asyncio.timeout(_DIAL_SECONDS):
+                    reader, writer = await asyncio.open_connection(operator, port, limit=MAX_LINE_BYTES)
+                try:
+                    await self._exchange(reader, writer)
+                finally:
+                    writer.transport.abort()
+            except (OSError, ValueError, msgspec.DecodeError) as error:
+                if self._is_connected:
+                    LOG.warning("The operator is lost, so its last lists stay in force: %r", error)
+                self._is_connected = False
+            await asyncio.sleep(_REDIAL_SECONDS)
+
+    async def wait_for_last_report(self) -> None:
+        """Wait briefly until the operator knows that no Sandbox is connected, or it would interrupt some."""
+        self._has_reported_idle.clear()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._has_reported_idle.wait(), _LAST_REPORT_SECONDS)
+
+    async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while True:
+            report = self._report()
+            writer.write(line_of(report))
+            async with asyncio.timeout(SILENCE_SECONDS):
+                line = await reader.readline()
+            if not line:
+                raise ConnectionResetError("it has closed the connection")
+            update = msgspec.json.decode(line, type=Update)
+            self._forget(report)
+            await self._callers.apply(update.entries, is_whole=not self._is_connected)
+            if not self._is_connected:
+                LOG.info("The operator has sent the lists of %d addresses.", len(update.entries))
+                self._is_connected = True
+                self.is_fed.set()
+
+    def _report(self) -> Report:
+        return Report(
+            has_crashed=self._has_crashed,
+            busy=self._callers.busy() if self.is_stopping.is_set() else None,
+            refused=list(self._callers.unreported_refusals),
+            starved=list(self._callers.unreported_starved),
+        )
+
+    def _forget(self, report: Report) -> None:
+        """Forget what the operator has answered. An earlier moment would lose it if the connection breaks."""
+        self._has_crashed = False
+        del self._callers.unreported_refusals[: len(report.refused)]
+        self._callers.unreported_starved.difference_update(report.starved)
+        if report.busy == []:
+            self._has_reported_idle.set()

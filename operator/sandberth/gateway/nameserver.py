@@ -1,0 +1,105 @@
+"""Answers the Sandboxes' DNS queries. Every allowed name resolves to the gateway, and no query is passed on."""
+
+import asyncio
+import socket
+from contextlib import suppress
+
+import dns.exception
+import dns.message
+import dns.rcode
+import dns.rdata
+import dns.rdatatype
+import dns.rrset
+
+from sandberth.gateway.budget import KIB, MIB
+from sandberth.gateway.callers import MAX_WORK_PER_SECOND, Caller, Callers, Refused
+from sandberth.gateway.lookups import record_type_of
+
+_TTL_SECONDS = 5
+_MAX_QUERY_BYTES = 512
+_MAX_DROPPED_IN_A_ROUND = 64
+_MAX_WORK_ON_SHARED_SOCKET = 200  # In a second. A replica that lacks CPU may never reach MAX_WORK_PER_SECOND.
+_MAX_FLOODERS = 128
+
+
+class Nameserver:
+    def __init__(self, callers: Callers, own_address: str, family: socket.AddressFamily) -> None:
+        self._callers = callers
+        self._family = family
+        self._record = dns.rdata.from_text("IN", record_type_of(family), own_address)
+        self._loop = asyncio.get_running_loop()
+        self._flooders: dict[str, socket.socket] = {}
+
+    def listen(self) -> None:
+        shared = self._new_socket(buffer_bytes=MIB)
+        self._loop.add_reader(shared, self._read, shared)
+
+    def review_flooders(self) -> None:
+        """Read from each flooder again, or return it to the shared socket. Call this at the end of each second."""
+        for address, own in list(self._flooders.items()):
+            if self._callers.at(address).work > _MAX_WORK_ON_SHARED_SOCKET or _has_query(own):
+                self._loop.add_reader(own, self._read, own)
+            else:
+                self._loop.remove_reader(own)
+                self._flooders.pop(address).close()
+
+    def _new_socket(self, buffer_bytes: int) -> socket.socket:
+        queries = socket.socket(self._family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        queries.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        queries.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
+        queries.bind(("", 53))
+        return queries
+
+    def _read(self, queries: socket.socket) -> None:
+        """Answer one query. That takes long enough to let the connections have a turn afterwards."""
+        with suppress(OSError):
+            for _ in range(_MAX_DROPPED_IN_A_ROUND):
+                data, peer = queries.recvfrom(_MAX_QUERY_BYTES)
+                address = peer[0]
+                caller = self._callers.at(address)
+                caller.work += 1
+                if caller.work > _MAX_WORK_ON_SHARED_SOCKET:
+                    self._isolate(address)
+                if caller.work <= MAX_WORK_PER_SECOND:
+                    if answer := self.answer(caller, data):
+                        queries.sendto(answer, peer)
+                    return
+                if queries is self._flooders.get(address):
+                    self._loop.remove_reader(queries)  # Until the next second.
+                    return
+
+    def _isolate(self, address: str) -> None:
+        """Give a flooder a connected socket, which Linux prefers. Its flood then overflows only that one."""
+        if address not in self._flooders and len(self._flooders) < _MAX_FLOODERS:
+            own = self._flooders[address] = self._new_socket(buffer_bytes=128 * KIB)
+            own.connect((address, 0))
+            self._loop.add_reader(own, self._read, own)
+
+    def answer(self, caller: Caller, data: bytes) -> bytes | None:
+        """Return the response to a datagram, or None if it is no query."""
+        try:
+            query = dns.message.from_wire(data, question_only=True)
+            (question,) = query.question
+            response = dns.message.make_response(query, recursion_available=True)
+        except (dns.exception.DNSException, ValueError):
+            return None
+        # Other types get an empty answer. Tools ask for PTR or SRV on their own, which would crowd out real refusals.
+        is_for_address = question.rdtype in {dns.rdatatype.A, dns.rdatatype.AAAA}
+        try:
+            # A Pod that is not known yet gets an answer, and its connection waits.
+            if is_for_address and caller.entry is not None:
+                self._callers.admit(caller, question.name.to_text())
+        except Refused:
+            response.set_rcode(dns.rcode.NXDOMAIN)
+        else:
+            if question.rdtype == self._record.rdtype:
+                response.answer.append(dns.rrset.from_rdata(question.name, _TTL_SECONDS, self._record))
+        return response.to_wire(want_shuffle=False)
+
+
+def _has_query(queries: socket.socket) -> bool:
+    try:
+        queries.recv(1, socket.MSG_PEEK)
+    except OSError:
+        return False
+    return True
