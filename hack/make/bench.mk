@@ -5,7 +5,7 @@ AT_ONCE ?= 50
 
 .PHONY: bench bench-warm bench-warm-kind bench-copy bench-exec bench-inspect bench-scheduler bench-placement \
 	bench-ceilings bench-memory bench-backlog bench-steady bench-gate scale bench-requests bench-decisions \
-	bench-autoscaler bench-gateway scale-client
+	bench-autoscaler bench-lists bench-gateway scale-client
 
 bench: programs ## compare Sandboxes and plain Pods on 100 simulated nodes: build/bench.json (COUNT=1000, REPEAT=3, AT_ONCE=50, AS=tenant, OPTIONS=--help)
 	$(BIN)/sandberth bench --bed bench --bed-nodes 100 --compare sandbox,pod --count $(COUNT) --cpu 1 --memory 1Gi --burst \
@@ -57,6 +57,9 @@ bench-steady: programs ## what a full cluster costs its control plane, at rest a
 
 bench-gateway: venv ## the gateway against direct connections, and beside Sandboxes that flood it or stall (2 minutes; OPTIONS=--help)
 	$(BIN)/python -m tests.long.bench.gateway $(OPTIONS)
+
+bench-lists: programs ## what lists of allowed hosts cost the operator: 5,000 Sandboxes against Isolated, a change, a new leader (OPTIONS=--help)
+	$(BIN)/python -m tests.long.bench.lists $(OPTIONS)
 
 bench-gate: programs ## check for performance regressions relative to plain Pods (4 minutes)
 	$(BIN)/sandberth bench --bed gate --bed-nodes 100 --compare sandbox,pod --count 300 --cpu 1 --memory 1Gi --burst \
