@@ -131,7 +131,7 @@ def test_run_command_separates_its_own_options_from_those_of_the_container_comma
         ("run --allow-host https://pypi.org/simple image", "--allow-host: .* such as pypi.org"),
         ("run --allow-host a.test,b.test image", "each name as an entry of its own"),
         ("run --allow-host pypi.org --network Internet image", "leave out --network Internet"),
-        ("operator --network hosts", "Hosts cannot be the default"),
+        ("operator --network hosts", "is not one of"),
         ("run image app --network=none", "move it before the image"),
         ("run image app --run-as nonroot", "move it before the image"),
         ("run image app --runtime runsc", "move it before the image"),
