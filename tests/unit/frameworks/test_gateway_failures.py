@@ -14,19 +14,23 @@ from sandberth.frameworks.evaluations.running import SampleLostError
 from sandberth.frameworks.evaluations.starting import StartError
 from sandberth.frameworks.evaluations.urls import Server, container_variables, is_served, listed_servers
 from sandberth.frameworks.inspect_ai.framework import INSPECT
+from sandberth.kube.names import WHICH_IS_NOT_INSTALLED
 from sandberth.kube.resources.sandbox import GatewayStatus, SandboxStatus
 from tests.support.inspect_fakes import ACCEPTING, Cluster
 from tests.support.virtualtime import in_virtual_time
 
 MODEL = ["model.example"]
 URL = {"MODEL_URL": "http://model.example:8000/v1"}
+NOT_INSTALLED = f"{WHICH_IS_NOT_INSTALLED}; set gateway.enabled"
 INTERRUPTED = SandboxStatus(gateway=GatewayStatus(interruption="a replica was lost"))
 
 
 class ClusterWithoutGateway(Cluster):
+    problem = NOT_INSTALLED
+
     async def create(self, name, **fields):
-        missing = {"type": "Placed", "reason": "GatewayMissing", "message": "set gateway.enabled"}
-        self.obstacle = missing if fields.get("network") == "Hosts" else None
+        missing = {"type": "Placed", "reason": "GatewayMissing", "message": self.problem}
+        self.obstacle = missing if self.problem and fields.get("network") == "Hosts" else None
         return await super().create(name, **fields)
 
 
@@ -56,6 +60,53 @@ async def test_only_samples_with_a_list_get_the_internet_without_the_gateway_if_
 
 
 @in_virtual_time
+async def test_list_is_not_given_up_for_a_gateway_that_is_down():
+    cluster = ClusterWithoutGateway()
+    cluster.problem = "none of its replicas is ready"
+
+    with pytest.raises(StartError, match=r"is ready$"):
+        await cluster.start(ACCEPTING, MODEL)
+
+
+@in_virtual_time
+async def test_sample_waits_through_a_short_outage_of_the_gateway():
+    cluster = ClusterWithoutGateway()
+    cluster.problem = "none of its replicas is ready"
+    cluster.seconds_blocked = 10
+
+    await cluster.start(ACCEPTING, MODEL)
+
+    assert [each["network"] for each in cluster.created] == ["Hosts"]
+
+
+@in_virtual_time
+async def test_list_is_not_given_up_for_a_gateway_that_vanishes_during_a_run():
+    cluster = ClusterWithoutGateway()
+    cluster.problem = None
+    await cluster.start(ACCEPTING, MODEL)
+    cluster.problem = NOT_INSTALLED
+
+    with pytest.raises(StartError, match=r"gateway\.enabled$"):
+        await cluster.start(ACCEPTING, MODEL)
+
+
+@pytest.mark.parametrize(("announced", "other"), [(["*"], MODEL), (["*"], []), ([], ["*"])])
+async def test_sample_without_the_gateway_can_change_only_to_an_announced_phase(announced, other):
+    def planner(images):
+        plan = compose_plan(INSPECT, {"services": {"default": {"image": "a:1"}}}, ACCEPTING, images)
+        return with_phases(INSPECT, plan, [announced])
+
+    cluster = Cluster()
+    sample = await cluster.samples.start(planner, "task", "sample")
+
+    await sample.change_hosts(announced)
+    with pytest.raises(SampleLostError, match="none of its phases"):
+        await sample.change_hosts(other)
+
+    assert cluster.requests == ["create"]
+
+
+@in_virtual_time
 async def test_list_that_docker_would_enforce_is_never_given_up():
     def planner(images):
         plan = compose_plan(INSPECT, {"services": {"default": {"image": "a:1"}}}, ACCEPTING, images)
@@ -74,7 +125,6 @@ async def test_sample_without_a_list_makes_no_request_for_the_gateway():
     sample = await cluster.start()
     sample.sandbox.exec.reset_mock()
 
-    await sample.change_hosts(["*"])
     await sample.check_urls(URL)
     await sample.check_urls_of_harness()
     await sample.raise_if_interrupted()
@@ -124,6 +174,17 @@ async def test_url_that_the_gateway_does_not_serve_loses_the_sample(monkeypatch,
 
     with pytest.raises(SampleLostError, match=r"MODEL_URL names model\.example:8000.*gateway\.endpoints"):
         await check()
+
+
+async def test_database_and_proxy_of_the_harness_are_not_checked(monkeypatch):
+    variables = {"DATABASE_URL": "postgres://db.corp.example:5432/runs", "https_proxy": "http://out.corp.example:3128"}
+    monkeypatch.setattr("os.environ", variables)
+    sample = await Cluster().start(domains=["*.corp.example"])
+    sample.sandbox.exec.reset_mock()
+
+    await sample.check_urls_of_harness()
+
+    sample.sandbox.exec.assert_not_called()
 
 
 async def test_each_server_is_checked_once():

@@ -141,3 +141,18 @@ def test_phase_that_inspect_harbor_ignores_is_a_difference(phase, policy):
         with_harbor_network(plan(), metadata)
 
     assert len(with_harbor_network(plan(variables=ACCEPTING), metadata).warnings) == 1
+
+
+@pytest.mark.parametrize(
+    ("verifier", "expected"),
+    [
+        ({"network_mode": "no-network"}, ("Hosts", MODEL)),
+        ({"network_mode": "allowlist", "allowed_hosts": ["pypi.org"]}, ("Hosts", [*MODEL, "pypi.org"])),
+        ({"network_mode": "public"}, ("Internet", None)),
+    ],
+)
+def test_accepting_an_ignored_phase_gives_the_hosts_of_all_phases(verifier, expected):
+    metadata = {"harbor_config": {"environment": LISTING, "verifier": verifier}}
+
+    assert network(with_harbor_network(plan(variables=ACCEPTING), metadata)) == expected
+    assert network(with_harbor_network(plan(variables=ACCEPTING, network_mode="none"), metadata)) == ("Isolated", None)

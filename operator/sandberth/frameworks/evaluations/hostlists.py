@@ -6,7 +6,7 @@ from ipaddress import ip_address
 
 from sandberth.frameworks.evaluations.framework import Framework
 from sandberth.frameworks.evaluations.plan import ConfigError, Plan
-from sandberth.kube.hostnames import MAX_ALLOWED_HOSTS, allowed_host, is_listed
+from sandberth.kube.hostnames import allowed_hosts_in, is_listed
 
 ALL_HOSTS = "*"
 ONLY_WEB = "only HTTP and TLS to public names on the ports 80 and 443"
@@ -31,10 +31,7 @@ def is_local(host: str) -> bool:
 def served_hosts(entries: Sequence[str], host_names: Mapping[str, str]) -> list[str]:
     """Return `allowedHosts` for a task's list. Raises ValueError for what the gateway cannot serve."""
     # Harbor lists the host of an agent's model even if that is localhost, or another service of the task.
-    remote = [each for each in entries if not is_local(host_names.get(each, each))]
-    hosts = list(dict.fromkeys(map(allowed_host, remote)))
-    if len(hosts) > MAX_ALLOWED_HOSTS:
-        raise ValueError(f"it has more than {MAX_ALLOWED_HOSTS} entries: combine some, as in *.debian.org")
+    hosts = allowed_hosts_in(each for each in entries if not is_local(host_names.get(each, each)))
     for name, address in host_names.items():
         if ALL_HOSTS not in hosts and is_listed(name, hosts) and not is_local(address):
             raise ValueError(f"`extra_hosts` gives {name} an address, which bypasses the gateway: remove that entry")
@@ -73,6 +70,7 @@ def with_phases(framework: Framework, plan: Plan, phases: Sequence[Sequence[str]
 
     A public phase has ALL_HOSTS, and a closed one has nothing. A task that is always one of these needs no gateway.
     """
+    plan = replace(plan, phases=phases)
     if plan.fields.get("network") == "Isolated" or all(ALL_HOSTS in each for each in phases):
         return plan
     try:

@@ -4,6 +4,7 @@ A list has no ports, and under Docker it also reaches private addresses. So a mo
 be out of reach. The agent or the verifier would then fail as if the answer were wrong.
 """
 
+import os
 import re
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
@@ -41,6 +42,15 @@ def container_variables(fields: SandboxFields) -> list[tuple[str, str]]:
         pairs = env.items() if isinstance(env, Mapping) else ((each["name"], each.get("value")) for each in env)
         variables += [(name, value) for name, value in pairs if isinstance(value, str)]
     return variables
+
+
+def harness_variables() -> list[tuple[str, str]]:
+    """Return this process's variables that may name a model, unlike its proxy or the URL of its database."""
+    return [
+        (name, value)
+        for name, value in os.environ.items()
+        if not name.upper().endswith("_PROXY") and ("://" not in value or value.startswith(tuple(_USUAL_PORTS)))
+    ]
 
 
 def listed_servers(variables: Collection[tuple[str, str]], hosts: Collection[str]) -> Iterator[tuple[str, Server]]:
