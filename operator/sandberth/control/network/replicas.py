@@ -37,7 +37,9 @@ class Links:
         self._gateway = gateway
         self._first_dial_ends_s = now_s + FIRST_DIAL_SECONDS
         # A new leader expects each of these, because one may have been lost together with the last leader.
-        self._links = {uid: Link(uid, lost_at_s=self._first_dial_ends_s) for uid in gateway.serving}
+        # One that has crashed while no operator led is not ready, and reports the crash only when it dials.
+        expected = [uid for uid, pod in gateway.replicas.items() if (pod.ready or pod.ran) and not pod.deleting]
+        self._links = {uid: Link(uid, lost_at_s=self._first_dial_ends_s) for uid in expected}
 
     def __bool__(self) -> bool:
         return bool(self._links)

@@ -363,6 +363,19 @@ def test_new_leader_interrupts_if_a_replica_does_not_dial_or_none_is_left(replic
     assert "lost a replica" in world.status().interruption
 
 
+def test_new_leader_confirms_nothing_before_a_replica_that_crashed_during_the_outage_has_dialled():
+    world = World()
+    world.start(request="1")
+    world.replica(SECOND, ready=False, ran=True)
+    world.lead(FIRST)
+    world.exchange(FIRST)
+    assert world.status().request is None
+
+    world.wait(FIRST_DIAL_SECONDS)
+
+    assert (world.status().request, world.status().interruption) == ("1", "the gateway has lost a replica")
+
+
 def test_overloaded_replica_interrupts_only_the_sandboxes_that_it_names(world):
     world.start("other", "10.0.0.2")
 
