@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-from contextlib import suppress
 
 import dns.exception
 import dns.message
@@ -31,17 +30,21 @@ class Nameserver:
         self._flooders: dict[str, socket.socket] = {}
 
     def listen(self) -> None:
-        shared = self._new_socket(buffer_bytes=MIB)
-        self._loop.add_reader(shared, self._read, shared)
+        self._watch(self._new_socket(buffer_bytes=MIB))
 
     def review_flooders(self) -> None:
         """Read from each flooder again, or return it to the shared socket. Call this at the end of each second."""
         for address, own in list(self._flooders.items()):
             if self._callers.at(address).work > _MAX_WORK_ON_SHARED_SOCKET or _has_query(own):
-                self._loop.add_reader(own, self._read, own)
+                self._watch(own)
             else:
                 self._loop.remove_reader(own)
                 self._flooders.pop(address).close()
+
+    def _watch(self, queries: socket.socket) -> None:
+        if queries.fileno() >= 0:
+            self._loop.remove_reader(queries)
+            self._loop.add_reader(queries, self._read, queries)
 
     def _new_socket(self, buffer_bytes: int) -> socket.socket:
         queries = socket.socket(self._family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
@@ -52,7 +55,7 @@ class Nameserver:
 
     def _read(self, queries: socket.socket) -> None:
         """Answer one query. That takes long enough to let the connections have a turn afterwards."""
-        with suppress(OSError):
+        try:
             for _ in range(_MAX_DROPPED_IN_A_ROUND):
                 data, peer = queries.recvfrom(_MAX_QUERY_BYTES)
                 address = peer[0]
@@ -67,13 +70,18 @@ class Nameserver:
                 if queries is self._flooders.get(address):
                     self._loop.remove_reader(queries)  # Until the next second.
                     return
+        except BlockingIOError:
+            pass
+        except OSError:
+            # An answer to a closed port brings an ICMP error, after which uvloop stops watching the socket.
+            self._loop.call_soon(self._watch, queries)
 
     def _isolate(self, address: str) -> None:
         """Give a flooder a connected socket, which Linux prefers. Its flood then overflows only that one."""
         if address not in self._flooders and len(self._flooders) < _MAX_FLOODERS:
             own = self._flooders[address] = self._new_socket(buffer_bytes=128 * KIB)
             own.connect((address, 0))
-            self._loop.add_reader(own, self._read, own)
+            self._watch(own)
 
     def answer(self, caller: Caller, data: bytes) -> bytes | None:
         """Return the response to a datagram, or None if it is no query."""

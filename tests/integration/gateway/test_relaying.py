@@ -5,6 +5,7 @@ import http.client
 import random
 import socket
 import ssl
+import time
 from contextlib import ExitStack
 
 import dns.message
@@ -176,6 +177,19 @@ def test_client_that_gives_up_on_a_silent_host_frees_its_connection(bed, scheme)
 
 def test_sandbox_cannot_read_the_metrics(bed):
     assert bed.first_answer(8481, request_for(HOST, "/metrics")) == b""
+
+
+def test_flood_of_queries_from_ports_that_close_leaves_the_gateway_serving(bed):
+    query = dns.message.make_query(HOST, "A").to_wire()
+    bed.allow(HOST, sandbox=12)
+    end = time.monotonic() + 2.5  # The gateway reviews its flooders once a second.
+    while time.monotonic() < end:
+        with bed.socket(12, socket.SOCK_DGRAM) as asking:
+            for _ in range(40):
+                asking.sendto(query, (bed.address, 53))
+        time.sleep(0.05)
+
+    assert bed.look_up(HOST).answer
 
 
 def damaged(rng, message):

@@ -124,7 +124,7 @@ def flood_queries(source, gateway):
 
 
 def flood_connections(source, gateway):
-    hello = client_hello(HOST.encode())
+    hello = client_hello(b"unlisted.test")  # Handshakes would flood the mock host, which the neighbour needs too.
     held = []
     while True:
         with suppress(OSError):
