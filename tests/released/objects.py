@@ -19,6 +19,7 @@ from sandberth import Client
 from sandberth.kube import gatewayfeed, names
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
+from tests.integration.support import gateway
 from tests.integration.support.harness import Objects, operator_program, reporter_program, wait_for
 from tests.integration.support.kubelets import kubelets
 from tests.integration.support.node_group import a_sized_template, condition
@@ -39,9 +40,7 @@ POOLS = {"at-once": "AtOnce", "on-claim": "OnClaim"}
 # CLOSED maps each test namespace to the network of its Sandboxes and its pool.
 CLOSED = {"isolated": "Isolated", "internet": "Internet"}
 HOSTS_HOME = "hosts"
-# The feed's port is fixed, so each process takes a loopback address of its own.
-GATEWAY_ADDRESS = "127.65.{}.{}".format(*divmod(os.getpid() % 2**16, 256))
-FINDS_GATEWAY = {"SANDBERTH_GATEWAY_ADDRESS": GATEWAY_ADDRESS}  # Unlike the option, this suits old releases too.
+FINDS_GATEWAY = {"SANDBERTH_GATEWAY_ADDRESS": gateway.ADDRESS}  # Unlike the option, this suits old releases too.
 ALLOWS_INTERNET = {"sandberth.dev/allow-internet": "true"}
 PHASES = ("pending", "starting", "running", "succeeded", "failed", "terminating")
 FLAGS = {"sandbox-placement-id-reconciliation": "true", "best-of-k-sample-size": "5", "best-of-k-cpu-ceiling": "90"}
@@ -172,14 +171,14 @@ def add_allowed_hosts(objects):
     sandboxes = a_home(objects, HOSTS_HOME)
     guards = dict.fromkeys((names.REQUIRES_NETWORK_ANNOTATION, names.REQUIRES_ALLOWED_HOSTS_ANNOTATION), "true")
     annotations = guards | {names.GATEWAY_REQUEST_ANNOTATION: "first"}
-    _add_gateway_pod(objects)
+    gateway.add_replica_pod(objects)
     uid = sandboxes.apply(
         "cold", placement=on(NODE), annotations=annotations, network="Hosts", allowedHosts=["PyPI.org.", "*.a.test"]
     )
     sandboxes.has_phase("Running", "cold", 60)
     _add_pool(sandboxes, {"network": "Hosts"}, start="OnClaim")
     report = gatewayfeed.Report(has_crashed=True, refused=[(uid, "b.test is not in spec.allowedHosts")])
-    with socket.create_connection((GATEWAY_ADDRESS, gatewayfeed.PORT), 20) as feed, feed.makefile("rb") as updates:
+    with socket.create_connection((gateway.ADDRESS, gatewayfeed.PORT), 20) as feed, feed.makefile("rb") as updates:
 
         def report_until_stored():
             feed.sendall(gatewayfeed.line_of(report))
@@ -189,19 +188,6 @@ def add_allowed_hosts(objects):
 
         wait_for(report_until_stored, 60, "status.gateway is complete")
         wait_for(lambda: "interruption" in sandboxes.status("claimed").get("gateway", {}))
-
-
-def _add_gateway_pod(objects):
-    """Add a ready replica that no node runs, with the address from which this machine connects to itself."""
-    metadata = {"name": names.GATEWAY, "namespace": OPERATORS_HOME, "labels": {names.APP_NAME_LABEL: names.GATEWAY}}
-    context = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
-    privileges = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
-    containers = [{"name": "gateway", "image": "sandberth", "securityContext": privileges}]
-    spec = {"schedulerName": "nobody", "securityContext": context, "containers": containers}
-    ready = {"type": "Ready", "status": "True"}
-    status = {"podIP": "127.0.0.1", "podIPs": [{"ip": "127.0.0.1"}], "conditions": [ready]}
-    objects.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
-    objects.patch("Pod", names.GATEWAY, {"status": status}, OPERATORS_HOME, status=True)
 
 
 def add_failing_node(cluster, objects):

@@ -16,9 +16,8 @@ ADDRESS = "127.64.{}.{}".format(*divmod(os.getpid() % 2**16, 256))
 OPTION = f"--gateway-address={ADDRESS}"
 
 
-@contextmanager
-def replica_pod(objects: Objects) -> Iterator[None]:
-    """Keep a ready Pod whose address is the one from which this machine connects to itself."""
+def add_replica_pod(objects: Objects) -> None:
+    """Add a ready Pod whose address is the one from which this machine connects to itself."""
     metadata = {"name": names.GATEWAY, "namespace": names.NAMESPACE, "labels": {names.APP_NAME_LABEL: names.GATEWAY}}
     context = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
     privileges = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
@@ -30,8 +29,13 @@ def replica_pod(objects: Objects) -> Iterator[None]:
         "conditions": [{"type": "Ready", "status": "True"}],
     }
     objects.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+    objects.patch("Pod", names.GATEWAY, {"status": status}, names.NAMESPACE, status=True)
+
+
+@contextmanager
+def replica_pod(objects: Objects) -> Iterator[None]:
+    add_replica_pod(objects)
     try:
-        objects.patch("Pod", names.GATEWAY, {"status": status}, names.NAMESPACE, status=True)
         yield
     finally:
         objects.delete("Pod", names.GATEWAY, names.NAMESPACE)
