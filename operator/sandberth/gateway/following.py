@@ -58,7 +58,7 @@ class Follower:
             if not line:
                 raise ConnectionResetError("it has closed the connection")
             update = msgspec.json.decode(line, type=Update)
-            self._forget(report)
+            self._forget(report, update)
             await self._callers.apply(update.entries, is_whole=not self._is_connected)
             if not self._is_connected:
                 LOG.info("The operator has sent the lists of %d addresses.", len(update.entries))
@@ -73,10 +73,11 @@ class Follower:
             starved=list(self._callers.unreported_starved),
         )
 
-    def _forget(self, report: Report) -> None:
+    def _forget(self, report: Report, update: Update) -> None:
         """Forget what the operator has answered. An earlier moment would lose it if the connection breaks."""
-        self._has_crashed = False
         del self._callers.unreported_refusals[: len(report.refused)]
-        self._callers.unreported_starved.difference_update(report.starved)
+        if not update.has_unstored_interruptions:
+            self._has_crashed = False
+            self._callers.unreported_starved.difference_update(report.starved)
         if report.busy == []:
             self._has_reported_idle.set()

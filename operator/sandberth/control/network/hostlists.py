@@ -70,6 +70,7 @@ class HostLists:
         self._holders: dict[str, set[str]] = {}  # The UIDs of the Sandboxes that have each address.
         self._last_change = 0
         self._unconfirmed: OrderedDict[str, int] = OrderedDict()  # Each Sandbox's last change, the oldest first.
+        self._unstored: list[str] = []  # The Sandboxes whose status may still lack its interruption.
         state.stores.pods.subscribe(self._handle_pod)
         state.stores.sandboxes.subscribe(self._handle_sandbox)
         state.networks.namespaces.subscribe(self._handle_namespace)
@@ -78,6 +79,7 @@ class HostLists:
         state.networks.seconds_until_confirmed = self.seconds_until_confirmed
         for pod in state.stores.pods:
             self._handle_pod(None, pod)
+        self.review_replicas()
 
     # --- the status ---
 
@@ -172,10 +174,11 @@ class HostLists:
         # A Pod that is being deleted gets nothing, because its address may be given away before the operator knows.
         if pod is None or pod.network is not Network.HOSTS or pod.deleting or pod.terminal or not pod.addresses:
             return _Access()
-        hosts, request = _list_and_request(seen)
+        body = _body_of(seen)
+        request = body.metadata.annotations.get(names.GATEWAY_REQUEST_ANNOTATION)
         # Deleting the NetworkPolicy is not enough, because a network plugin may let open connections continue.
         is_allowed = self._allows_hosts(self._state.networks.namespaces.by_name("", pod.namespace))
-        return _Access(pod.addresses, hosts if is_allowed else (), request)
+        return _Access(pod.addresses, _spelled(body.spec.allowed_hosts) if is_allowed else (), request)
 
     def _interrupt_if_cut_off(self, uid: str, pod: PodFacts) -> None:
         namespace = self._state.networks.namespaces.by_name("", pod.namespace)
@@ -219,11 +222,11 @@ class HostLists:
         return self._links.is_current(link)
 
     def next_update(self, link: Link) -> Update:
-        update = Update({address: self._entry_at(address) for address in link.unsent})
+        entries = {address: self._entry_at(address) for address in link.unsent}
         link.unsent.clear()
         link.has_news.clear()
         link.sent = self._last_change
-        return update
+        return Update(entries, has_unstored_interruptions=bool(self._unstored))
 
     def _entry_at(self, address: str) -> Entry | None:
         holders = self._holders.get(address, ())
@@ -235,7 +238,8 @@ class HostLists:
     def take_report(self, link: Link, report: Report) -> None:
         link.answered = link.sent
         link.busy = report.busy
-        if report.has_crashed:
+        if report.has_crashed and not link.has_reported_crash:
+            link.has_reported_crash = True
             self._interrupt(self._users(), _REPLICA_RESTARTED)
         self._interrupt(report.starved, _REPLICA_FULL)
         for uid, message in report.refused:
@@ -257,6 +261,16 @@ class HostLists:
         if self._links.lacks_replica(now_s):
             self._interrupt(self._users(), _REPLICA_LOST)  # This includes the Pods that have started since the loss.
         self._confirm()
+        while self._unstored and not self._lacks_interruption(self._unstored[-1]):
+            self._unstored.pop()
+
+    def _lacks_interruption(self, uid: str) -> bool:
+        """Return whether a Sandbox still uses the gateway, and its stored status has no interruption."""
+        record = self._records.get(uid)
+        seen = self._state.stores.sandboxes.get(uid)
+        if record is None or seen is None or not record.access.addresses:
+            return False
+        return _body_of(seen).status.gateway.interruption is None
 
     def _confirm(self) -> None:
         answered = self._links.last_answered()
@@ -293,30 +307,38 @@ class HostLists:
         record = self._records[uid]
         if record.interruption is None:
             record.interruption = why
+            self._unstored.append(uid)
             self._requeue(uid)
 
 
 class _Metadata(msgspec.Struct):
-    annotations: dict[str, str] | None = None
+    annotations: dict[str, str] = {}
 
 
 class _Spec(msgspec.Struct, rename="camel"):
     allowed_hosts: tuple[str, ...] = ()
 
 
+class _Gateway(msgspec.Struct):
+    interruption: str | None = None
+
+
+class _Status(msgspec.Struct):
+    gateway: _Gateway = msgspec.field(default_factory=_Gateway)
+
+
 class _Body(msgspec.Struct):
     metadata: _Metadata
     spec: _Spec
+    status: _Status = msgspec.field(default_factory=_Status)
 
 
-def _list_and_request(seen: CachedSandbox) -> tuple[tuple[str, ...], str | None]:
-    """Read only these two fields, because parsing the whole Sandbox at each event would slow a burst down."""
+def _body_of(seen: CachedSandbox) -> _Body:
+    """Read only these fields, because parsing the whole Sandbox at each event would slow a burst down."""
     try:
-        body = msgspec.json.decode(seen.content, type=_Body)
+        return msgspec.json.decode(seen.content, type=_Body)
     except msgspec.ValidationError:
-        return (), None
-    annotations = body.metadata.annotations or {}
-    return _spelled(body.spec.allowed_hosts), annotations.get(names.GATEWAY_REQUEST_ANNOTATION)
+        return _Body(_Metadata(), _Spec())
 
 
 def _spelled(hosts: Iterable[str]) -> tuple[str, ...]:

@@ -27,6 +27,7 @@ class Link:
     sent: int = 0  # The number of the last change that it was sent.
     answered: int = 0  # The number of the last change that it has put in force.
     busy: list[str] | None = None  # Once it is stopping, the Sandboxes that are still connected to it.
+    has_reported_crash: bool = False
     lost_at_s: float = inf  # Set once it is disconnected.
 
 
@@ -54,8 +55,8 @@ class Links:
         return self._links.get(link.replica_uid) is link
 
     def close(self, link: Link, now_s: float) -> None:
-        """Give a replica time to dial again, unless it has said that it stops."""
-        link.lost_at_s = now_s + REDIAL_SECONDS if link.busy is None else now_s
+        """Give a replica time to dial again, unless it has said that it stops and that no Sandbox is connected."""
+        link.lost_at_s = now_s if link.busy == [] else now_s + REDIAL_SECONDS
 
     def remove_lost(self, now_s: float) -> list[Link]:
         lost = [link for link in self._links.values() if self._is_lost(link, now_s)]
@@ -82,6 +83,9 @@ class Links:
 
     def lacks_replica(self, now_s: float) -> bool:
         """Return whether new connections reach no replica, or one that does not know the current lists."""
+        # The Service leaves out a replica that is not ready, even one that follows the lists.
+        if not any(pod.ready for pod in self._gateway.replicas.values()):
+            return True
         if now_s < self._first_dial_ends_s:
             return False
         return not self._links or any(uid not in self._links for uid in self._gateway.serving)

@@ -1,18 +1,23 @@
 """Tests what the replicas of the gateway are told, and when a list counts as confirmed or interrupted."""
 
+import asyncio
 from itertools import count
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.network.hostlists import MAX_REFUSAL_LENGTH, MAX_STATUS_DELAY_SECONDS, HostLists
 from sandberth.control.network.replicas import FIRST_DIAL_SECONDS, REDIAL_SECONDS
+from sandberth.control.sandboxes.status.writer import StatusWriter
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
+from sandberth.gateway.callers import Callers
+from sandberth.gateway.following import Follower
 from sandberth.kube import names
-from sandberth.kube.gatewayfeed import MAX_REFUSED, Entry, Report
+from sandberth.kube.gatewayfeed import MAX_REFUSED, Entry, Report, Update, line_of
 from sandberth.kube.names import Network, Phase, PlacedReason
 from sandberth.kube.resources.network import NamespaceFacts
 from sandberth.kube.resources.sandbox import GatewayStatus
@@ -337,6 +342,65 @@ def test_replica_that_stops_in_order_interrupts_only_its_connected_sandboxes(wor
     assert "has stopped" in world.status("other").interruption
 
 
+def test_stopping_replica_that_dials_again_in_time_interrupts_nobody(world):
+    world.replica(FIRST, deleting=True)
+    world.exchange(FIRST, busy=["box"])
+    world.lists.disconnect(world.links[FIRST])
+    world.sandbox(request="1")
+    world.exchange(SECOND)
+    assert world.status().request is None
+
+    world.connect(FIRST, busy=[])
+    world.lists.disconnect(world.links[FIRST])
+    world.remove_pod(FIRST)
+
+    assert (world.status().request, world.status().interruption) == ("1", None)
+
+
+def test_connected_replicas_of_which_none_is_ready_interrupt(world):
+    world.replica(FIRST, ready=False)
+    assert world.status().interruption is None
+
+    world.replica(SECOND, ready=False)
+
+    assert "lost a replica" in world.status().interruption
+
+
+def test_replica_must_repeat_its_crash_until_the_interruptions_are_stored(world):
+    world.start("ending", "10.0.0.3")
+    world.connect(FIRST, has_crashed=True)
+    world.start("later", "10.0.0.2")
+    world.pod("ending", "10.0.0.3", deleting=True)
+    world.exchange(FIRST, has_crashed=True)
+    world.wait(1)
+    assert world.lists.next_update(world.links[FIRST]).has_unstored_interruptions
+
+    world.sandbox(status={"gateway": world.status().to_api()})
+    world.wait(1)
+
+    assert not world.lists.next_update(world.links[FIRST]).has_unstored_interruptions
+    assert world.status("later").interruption is None
+
+
+async def test_replica_repeats_its_crash_until_the_operator_has_stored_it():
+    crashes = asyncio.Queue()
+    answers = iter([True, False, False])
+
+    async def answer_once(reader, writer):
+        crashes.put_nowait(msgspec.json.decode(await reader.readline(), type=Report).has_crashed)
+        writer.write(line_of(Update({}, has_unstored_interruptions=next(answers, False))))
+        await reader.readline()
+        writer.close()
+
+    async with await asyncio.start_server(answer_once, "127.0.0.1", 0) as server:
+        follower = Follower(Callers(), has_crashed=True)
+        following = asyncio.create_task(follower.follow(*server.sockets[0].getsockname()))
+        reported = [await crashes.get() for _ in range(3)]
+        following.cancel()
+
+    assert reported == [True, True, False]
+
+
 def test_loss_of_the_last_replica_interrupts_all_and_those_that_start_later(world):
     for address in (FIRST, SECOND):
         world.exchange(address, busy=[])
@@ -350,11 +414,20 @@ def test_loss_of_the_last_replica_interrupts_all_and_those_that_start_later(worl
     assert "lost a replica" in world.status("later").interruption
 
 
-@pytest.mark.parametrize(("replicas", "connected"), [((FIRST, SECOND), (FIRST,)), ((), ())])
-def test_new_leader_interrupts_if_a_replica_does_not_dial_or_none_is_left(replicas, connected):
-    world = World(replicas)
+def test_new_leader_that_finds_no_replica_interrupts_even_if_one_starts_soon():
+    world = World(replicas=())
     world.start()
-    world.lead(*connected)
+    world.lead()
+
+    world.replica(FIRST)
+
+    assert "lost a replica" in world.status().interruption
+
+
+def test_new_leader_interrupts_if_a_replica_does_not_dial():
+    world = World()
+    world.start()
+    world.lead(FIRST)
     world.wait(FIRST_DIAL_SECONDS - 1)
     assert world.status().interruption is None
 
@@ -420,6 +493,19 @@ def test_refusal_reaches_a_sandbox_that_has_just_ended(world):
     world.exchange(FIRST, refused=[("box", "x.test")])
 
     assert world.status(phase=Phase.FAILED).refused == ("x.test",)
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+async def test_late_status_is_followed_by_another_reconcile_only_if_the_crd_has_stored_it(world, is_stored):
+    class Writer(StatusWriter):
+        async def write(self, *_):
+            if is_stored:
+                world.sandbox(status={"gateway": world.status().to_api()})
+
+    seen = world.state.stores.sandboxes.get("box")
+    work = SimpleNamespace(uid="box", seen=seen, sandbox=seen.parse(), status=seen.parse().status)
+
+    assert await Writer(world.state, None).write_late_gateway_status(work) is is_stored
 
 
 # --- new Pods ---
