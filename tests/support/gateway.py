@@ -27,6 +27,7 @@ from tests.support.certificates import self_signed
 TIMEOUT_SECONDS = 60
 HOST = "api.model.test"
 RAW_HOST = "raw.model.test"
+BUSY_HOST = "busy.model.test"
 SANDBOXES = range(11, 41)  # The last parts of their addresses.
 _SOCKET_MAKER = """
 import socket
@@ -165,7 +166,7 @@ class Bed:
         self.hosts_address = f"{outer}10"
         self.middle = Namespace(stack)
         self.sandboxes = Namespace(stack, self.middle)
-        hosts = Namespace(stack, self.middle)
+        self.outside = hosts = Namespace(stack, self.middle)
         self.middle.configure(
             f"link add near up type veth peer eth0 netns {self.sandboxes.pid}",
             f"link add far up type veth peer eth0 netns {hosts.pid}",
@@ -200,6 +201,7 @@ class Bed:
                 f"--endpoint={HOST}:8000",
                 f"--endpoint={RAW_HOST}:{mockhosts.RAW_PORT}",
                 f"--endpoint={RAW_HOST}:{mockhosts.RAW_PORT + 1}",
+                f"--endpoint={BUSY_HOST}:{mockhosts.RAW_PORT}",
                 f"--marker={self.folder / 'marker'}",
                 *options,
                 stderr=log,

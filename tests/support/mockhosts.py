@@ -18,6 +18,7 @@ import uvloop
 from aiohttp import web
 
 BLOCK = bytes(2**16)
+BUSY_ADDRESS = "203.0.113.11"  # A benchmark runs a second process there.
 RAW_PORT = 9000  # This takes any bytes, and then sends for ever.
 
 
@@ -35,7 +36,7 @@ class Nameserver(asyncio.DatagramProtocol):
         print("dns", question.name, file=self.log)
         response = dns.message.make_response(query)
         first_label = question.name.labels[0]
-        address = "10.244.0.1" if first_label == b"private" else self.address
+        address = {b"private": "10.244.0.1", b"busy": BUSY_ADDRESS}.get(first_label, self.address)
         if first_label == b"missing":
             response.set_rcode(dns.rcode.NXDOMAIN)
         elif question.rdtype == (dns.rdatatype.AAAA if ":" in address else dns.rdatatype.A):
@@ -46,6 +47,9 @@ class Nameserver(asyncio.DatagramProtocol):
 async def answer(request):
     if request.path == "/digest":
         return web.Response(text=hashlib.sha256(await request.content.read()).hexdigest())
+    if request.path == "/drop":
+        await request.content.readany()
+        request.transport.abort()
     if request.path == "/redirect":
         return web.Response(status=302, headers={"Location": "http://unlisted.test/"})
     if request.path == "/headers":

@@ -15,17 +15,20 @@ import sys
 import tempfile
 import time
 from contextlib import ExitStack, suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 
 import dns.message
 
-from tests.support.gateway import HOST, RAW_HOST, client_hello, gateway_bed, request_for
-from tests.support.mockhosts import RAW_PORT
+from tests.support import mockhosts
+from tests.support.gateway import BUSY_HOST, HOST, client_hello, gateway_bed, request_for
+from tests.support.mockhosts import BUSY_ADDRESS, RAW_PORT
 
 MAX_TLS_RATIO = 1.5
 MAX_NEIGHBOUR_MILLISECONDS = 100
 MAX_MEMORY_MIB = 1024
+MIN_SAMPLES = 10
 FLOODER = 20
 STALLERS = range(30, 40)
 CONNECTIONS = 256
@@ -103,14 +106,17 @@ def watch_neighbour(bed, what, seconds):
     times = []
     lost = 0
     end = time.monotonic() + seconds
-    while time.monotonic() < end:
+    while time.monotonic() < end or lost + len(times) < MIN_SAMPLES:
         try:
             times.append(timed_request(bed, "https") * 1000)
         except OSError:
             lost += 1
         time.sleep(0.05)
     median = statistics.median(times or [float("inf")])
-    print(f"a neighbour beside {what}: median {median:.1f} ms, {lost} of {lost + len(times)} lost")
+    print(
+        f"a neighbour beside {what}: median {median:.1f} ms, worst {max(times, default=0):.0f} ms,"
+        f" {lost} of {lost + len(times)} lost"
+    )
     if median >= MAX_NEIGHBOUR_MILLISECONDS or lost > len(times) / 20:
         yield f"a neighbour suffers from {what}"
 
@@ -123,28 +129,34 @@ def flood_queries(source, gateway):
             asking.sendto(query, (gateway, 53))
 
 
-def flood_connections(source, gateway):
-    hello = client_hello(b"unlisted.test")  # Handshakes would flood the mock host, which the neighbour needs too.
+def flood_connections(port, message, source, gateway):
     held = []
     while True:
         with suppress(OSError):
-            held = [socket.create_connection((gateway, 443), 1, (source, 0)), *held[:200]]
-            held[0].send(hello)
+            held = [socket.create_connection((gateway, port), 1, (source, 0)), *held[:200]]
+            held[0].send(message)
 
 
 def flood_downloads(source, gateway):
     held = [socket.create_connection((gateway, RAW_PORT), None, (source, 0)) for _ in range(250)]
     for stream in held:
-        stream.send(client_hello(RAW_HOST.encode()))
+        stream.send(client_hello(BUSY_HOST.encode()))
     while True:
         for stream in select.select(held, [], [])[0]:
             assert stream.recv(2**20)
 
 
-FLOODS = {"queries": flood_queries, "connections": flood_connections, "downloads": flood_downloads}
+FLOODS = {
+    "queries": flood_queries,
+    "connections to a listed host": partial(flood_connections, 443, client_hello(BUSY_HOST.encode())),
+    "connections to an unlisted host": partial(flood_connections, 443, client_hello(b"unlisted.test")),
+    "plain requests": partial(flood_connections, 80, request_for(BUSY_HOST)),
+    "downloads": flood_downloads,
+}
 
 
 def measure_floods(bed, seconds):
+    yield from watch_neighbour(bed, "nothing", seconds)
     for kind in FLOODS:
         bed.allow("*.model.test", sandbox=FLOODER)
         arguments = ("--flood", kind, bed.address_of(FLOODER), bed.address)
@@ -168,9 +180,9 @@ def memory_mib(bed):
 
 def measure_stalls(bed, seconds):
     for what, port, message, fills_upload in (
-        ("TLS downloads", RAW_PORT, client_hello(RAW_HOST.encode()), False),
-        ("TLS downloads and uploads", RAW_PORT, client_hello(RAW_HOST.encode()), True),
-        ("plain downloads", 80, request_for(HOST, "/bulk?blocks=9999"), False),
+        ("TLS downloads", RAW_PORT, client_hello(BUSY_HOST.encode()), False),
+        ("TLS downloads and uploads", RAW_PORT, client_hello(BUSY_HOST.encode()), True),
+        ("plain downloads", 80, request_for(BUSY_HOST, "/bulk?blocks=9999"), False),
         ("headers", 80, HUGE_HEADERS, False),
     ):
         with ExitStack() as stack:
@@ -200,6 +212,13 @@ def measure_stalls(bed, seconds):
             bed.remove(*STALLERS)
 
 
+def start_busy_host(bed):
+    """Give those who misbehave a host in another process, so that the neighbour waits only for the gateway."""
+    bed.outside.configure(f"address add {BUSY_ADDRESS}/24 dev eth0")
+    host = bed.outside.start(mockhosts.__file__, bed.folder, BUSY_ADDRESS, stdout=subprocess.PIPE)
+    assert host.stdout.readline() == b"ready\n"
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--parts", default="ratios,floods,stalls", help="what to measure")
@@ -216,6 +235,7 @@ def main():
     with tempfile.TemporaryDirectory() as folder, gateway_bed(Path(folder)) as bed:
         forwarding = "echo 1 > /proc/sys/net/ipv4/ip_forward"  # A direct connection crosses the same links.
         subprocess.run([*bed.middle.enter, "sh", "-c", forwarding], check=True)
+        start_busy_host(bed)
         bed.allow("*.model.test")
         parts = {
             "ratios": measure_ratios(bed, options.pairs),
