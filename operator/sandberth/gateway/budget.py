@@ -25,22 +25,19 @@ class Budget:
     used_bytes: int = 0
     _held: dict[Hashable, int] = field(default_factory=dict)
 
-    def is_basic(self, holder: Hashable, size_bytes: int) -> bool:
-        """Return whether the holder would still be within its basic share with so much more."""
-        return self._held.get(holder, 0) + size_bytes <= self.basic_share_bytes
-
     def reserve(self, holder: Hashable, size_bytes: int, *, is_optional: bool = False) -> bool:
         """Return whether there was room. What is optional only makes a stream faster, and gets only the first half."""
+        held_bytes = self._held.get(holder, 0) + size_bytes
         if is_optional:
             limit_bytes = self.total_bytes // 2
-        elif self.is_basic(holder, size_bytes):
+        elif held_bytes <= self.basic_share_bytes:
             limit_bytes = self.total_bytes
         else:
             limit_bytes = self.total_bytes * 2 // 3
         if self.used_bytes + size_bytes > limit_bytes:
             return False
         self.used_bytes += size_bytes
-        self._held[holder] = self._held.get(holder, 0) + size_bytes
+        self._held[holder] = held_bytes
         return True
 
     def release(self, holder: Hashable, size_bytes: int) -> None:

@@ -13,7 +13,7 @@ from sandberth.gateway.rules import Reach
 
 OPENING_SECONDS = 30.0  # The limit for each wait before a host is named. Afterwards there is none.
 _LONG_TRANSFER_BYTES = MIB // 2
-_MAX_BLAMELESS_WAIT_SECONDS = 2  # A client may give up after a few seconds, and its Sandbox must learn why.
+_MAX_HARMLESS_WAIT_SECONDS = 2  # A client may give up after a few seconds, and its Sandbox must learn why.
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,12 +39,10 @@ class Connection:
 
     async def reserve(self, size_bytes: int) -> None:
         """Wait until the replica has memory for this connection, and give it its buffers."""
-        budget = self.replica.budget
         waited_seconds = 0
-        while not budget.reserve(self.caller, size_bytes):
-            if waited_seconds == _MAX_BLAMELESS_WAIT_SECONDS:
-                is_within_share = budget.is_basic(self.caller, size_bytes)
-                self.replica.callers.note_shortage(self.caller, is_within_share=is_within_share)
+        while not self.replica.budget.reserve(self.caller, size_bytes):
+            if waited_seconds == _MAX_HARMLESS_WAIT_SECONDS:
+                self.replica.callers.note_shortage(self.caller)
             with metrics.WAITING.track_inprogress():
                 await self.replica.callers.next_second()
             waited_seconds += 1

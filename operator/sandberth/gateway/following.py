@@ -51,6 +51,8 @@ class Follower:
 
     async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
+            if writer.is_closing():  # uvloop would raise RuntimeError, which ends the process.
+                raise ConnectionResetError("it has reset the connection")
             report = self._report()
             writer.write(line_of(report))
             async with asyncio.timeout(SILENCE_SECONDS):

@@ -11,13 +11,14 @@ import dns.rdatatype
 import dns.rrset
 
 from sandberth.gateway.budget import KIB, MIB
-from sandberth.gateway.callers import MAX_WORK_PER_SECOND, Caller, Callers, Refused
+from sandberth.gateway.callers import Caller, Callers, Refused
 from sandberth.gateway.lookups import record_type_of
 
 _TTL_SECONDS = 5
 _MAX_QUERY_BYTES = 512
 _MAX_DROPPED_IN_A_ROUND = 64
-_MAX_WORK_ON_SHARED_SOCKET = 200  # In a second. A replica that lacks CPU may never reach MAX_WORK_PER_SECOND.
+_MAX_QUERIES_PER_SECOND = 1000
+_MAX_QUERIES_ON_SHARED_SOCKET = 200  # In a second. A replica that lacks CPU may never reach the limit above.
 _MAX_FLOODERS = 128
 
 
@@ -35,7 +36,7 @@ class Nameserver:
     def review_flooders(self) -> None:
         """Read from each flooder again, or return it to the shared socket. Call this at the end of each second."""
         for address, own in list(self._flooders.items()):
-            if self._callers.at(address).work > _MAX_WORK_ON_SHARED_SOCKET or _has_query(own):
+            if self._callers.at(address).queries > _MAX_QUERIES_ON_SHARED_SOCKET or _has_query(own):
                 self._watch(own)
             else:
                 self._loop.remove_reader(own)
@@ -60,10 +61,10 @@ class Nameserver:
                 data, peer = queries.recvfrom(_MAX_QUERY_BYTES)
                 address = peer[0]
                 caller = self._callers.at(address)
-                caller.work += 1
-                if caller.work > _MAX_WORK_ON_SHARED_SOCKET:
+                caller.queries += 1
+                if caller.queries > _MAX_QUERIES_ON_SHARED_SOCKET:
                     self._isolate(address)
-                if caller.work <= MAX_WORK_PER_SECOND:
+                if caller.queries <= _MAX_QUERIES_PER_SECOND:
                     if answer := self.answer(caller, data):
                         queries.sendto(answer, peer)
                     return

@@ -67,6 +67,13 @@ def test_answer_arrives_after_a_half_close(bed):
         assert read_all(stream) == b"answer"
 
 
+def test_upload_that_the_host_drops_is_not_sent_again_without_its_beginning(bed):
+    head = f"PUT /drop HTTP/1.1\r\nHost: {HOST}\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+    assert bed.first_answer(80, f"{head}5\r\nfirst\r\n".encode())[9:12] == b"502"
+    assert bed.seen().count("/drop") == 1
+
+
 def test_redirect_is_left_to_the_client(bed):
     assert bed.get("http", HOST, "/redirect")[0] == 302
 
@@ -190,6 +197,13 @@ def test_flood_of_queries_from_ports_that_close_leaves_the_gateway_serving(bed):
         time.sleep(0.05)
 
     assert bed.look_up(HOST).answer
+
+
+def test_connections_at_their_full_rate_cost_no_query(bed):
+    for _ in range(250):
+        bed.connect(443).close()
+
+    assert all(bed.look_up(HOST).answer for _ in range(20))
 
 
 def damaged(rng, message):

@@ -5,10 +5,20 @@ import socket
 
 import pytest
 
-from sandberth.gateway.budget import HTTP_BYTES, MIB, TLS_BYTES, Budget, budget_for_accepting, budget_for_serving
+from sandberth.gateway.budget import (
+    ACCEPTED_BYTES,
+    HTTP_BYTES,
+    MIB,
+    TLS_BYTES,
+    WIDENING_BYTES,
+    Budget,
+    budget_for_accepting,
+    budget_for_serving,
+)
 from sandberth.gateway.callers import MAX_BYTES_PER_SECOND, Callers, Refused
 from sandberth.gateway.connection import Connection, Replica
 from sandberth.gateway.rules import Reach
+from sandberth.gateway.serving import MAX_CONNECTIONS
 from sandberth.kube.gatewayfeed import MAX_REFUSED, Entry
 
 
@@ -39,8 +49,13 @@ def test_heavy_callers_leave_memory_for_hundreds_of_quiet_ones():
     assert budget.used_bytes <= budget.total_bytes
 
 
-@pytest.mark.parametrize(("share_bytes", "starved"), [(MIB, {"uid-a"}), (0, set())])
-async def test_connection_waits_for_memory_and_is_starved_only_within_its_basic_share(share_bytes, starved):
+def test_no_sandbox_runs_out_of_memory_on_its_own_and_so_earns_an_interruption():
+    assert budget_for_serving().reserve("a", MAX_CONNECTIONS * (HTTP_BYTES + WIDENING_BYTES))
+    assert budget_for_accepting().reserve("a", MAX_CONNECTIONS * ACCEPTED_BYTES)
+
+
+@pytest.mark.parametrize("share_bytes", [MIB, 0])
+async def test_connection_that_waits_for_memory_is_reported_whatever_its_share(share_bytes):
     callers = await callers_with("a")
     budget = Budget(total_bytes=MIB, basic_share_bytes=share_bytes)
     budget.used_bytes = MIB
@@ -51,7 +66,7 @@ async def test_connection_waits_for_memory_and_is_starved_only_within_its_basic_
         callers.start_second()
 
     assert not reserving.done()
-    assert callers.unreported_starved == starved
+    assert callers.unreported_starved == {"uid-a"}
     assert callers.unreported_refusals == [("uid-a", "more connections at once than the gateway has memory for")]
 
     budget.used_bytes = 0
