@@ -383,8 +383,9 @@ def _of(fields: set[str]) -> dict[str, Any]:
 def test_immutability_tests_cover_every_immutable_spec_field_of_the_crd(kubectl: Kubectl) -> None:
     definition = json.loads(kubectl("get", "crd", "sandboxes.sandberth.dev", "-o", "json").stdout)
     schema = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+    mutable = {"lifetime", "suspended", "allowedHosts"}
 
-    assert schema["properties"]["spec"]["properties"].keys() - {"lifetime", "suspended"} == TWO_VALUES.keys()
+    assert schema["properties"]["spec"]["properties"].keys() - mutable == TWO_VALUES.keys()
 
 
 @pytest.mark.parametrize("kind", KINDS_OF_SPEC)
