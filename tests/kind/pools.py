@@ -1,9 +1,10 @@
 """Creates a SandboxPool and waits for its Pod."""
 
 from sandberth.kube import names
-from tests.long.gvisor.node import RUNTIME
+from tests.long.gvisor.node import RUNTIME, UNDER_GVISOR
 
-SIZE = {"cpu": "100m", "memory": "48Mi"}
+# gVisor itself takes 20 MiB, and a resumable command with a megabyte of arguments takes 30 more there.
+SIZE = {"cpu": "100m", "memory": "96Mi" if UNDER_GVISOR else "48Mi"}
 
 
 def ready_pod(cluster, namespace, start, *, any_variables=False, **template):

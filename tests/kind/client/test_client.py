@@ -135,8 +135,9 @@ def test_client_can_alternate_between_writing_stdin_and_reading_output_of_a_shel
 def test_threads_can_run_commands_concurrently_through_one_client(client: Client) -> None:
     # Under gVisor, eight commands cost up to two seconds of CPU time, which take most of a minute with 50m.
     cpu = "250m" if UNDER_GVISOR else "50m"
+    memory = "128Mi" if UNDER_GVISOR else "64Mi"  # There, the helper processes of each take 9 MiB.
     answers: list[str] = []
-    with client.sandbox(image=IMAGE, command=SLEEPING, cpu=cpu, memory="64Mi") as sandbox:
+    with client.sandbox(image=IMAGE, command=SLEEPING, cpu=cpu, memory=memory) as sandbox:
         threads = [
             threading.Thread(target=lambda n=n: answers.append(sandbox.exec(["echo", str(n)]).stdout)) for n in range(8)
         ]
