@@ -9,7 +9,7 @@ from pathlib import Path
 
 _FOLDER = Path(__file__).resolve().parent
 _TARGETS = {"amd64": "x86_64-linux-none", "arm64": "aarch64-linux-none"}
-_C_FLAGS = ("-ffreestanding", "-fno-stack-protector", "-Wall", "-Wextra", "-Werror")
+_C_FLAGS = ("-std=c23", "-ffreestanding", "-fno-stack-protector", "-Wall", "-Wextra", "-Werror")
 
 
 def build(destination: Path = _FOLDER) -> None:

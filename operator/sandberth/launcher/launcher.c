@@ -42,18 +42,18 @@ static char *copy(char *to, const char *from, long count) {
     return to;
 }
 
-static _Noreturn void quit(int code) {
+[[noreturn]] static void quit(int code) {
     for (;;) SYSCALL(exit_group, code, 0, 0, 0);
 }
 
 // Reports an error and exits. If a termination log is set, the exit code is 128, as for a container that cannot start.
-static _Noreturn void fail(int code, const char **parts) {
+[[noreturn]] static void fail(int code, const char **parts) {
     long log = SYSCALL(openat, AT_FDCWD, termination_log, O_WRONLY | O_TRUNC, 0);
     for (; *parts; parts++) SYSCALL(write, log < 0 ? STDERR : log, *parts, length(*parts), 0);
     if (log < 0) SYSCALL(write, STDERR, "\n", 1, 0);
     quit(*termination_log ? START_ERROR : code);
 }
-#define FAIL(code, ...) fail(code, (const char *[]){__VA_ARGS__, 0})
+#define FAIL(code, ...) fail(code, (const char *[]){__VA_ARGS__, nullptr})
 
 static const char *error_text(long result) {
     switch (-result) {
@@ -72,7 +72,7 @@ static const char *error_text(long result) {
 static const char *value_of(char **environment, const char *name, long count) {
     for (; *environment; environment++)
         if (begins_with(*environment, name, count) && (*environment)[count] == '=') return *environment + count + 1;
-    return 0;
+    return nullptr;
 }
 
 static void append(const char *from, long count) {
@@ -87,7 +87,7 @@ static void require(int is_valid) {
 static char *expanded(const char *at, const char *end, char **inherited) {
     char *result = text_end;
     while (at < end) {
-        const char *first = at++, *value = 0;
+        const char *first = at++, *value = nullptr;
         if (*first == '$') {
             require(at < end && (*at == '$' || *at == '('));
             if (*at == '(') {
@@ -123,14 +123,14 @@ static int parse(const char *at, const char *end, char **inherited) {
     }
     if (at == end) return 0;
     require(at + 1 == end && argument > arguments);
-    *argument = *variable = 0;
+    *argument = *variable = nullptr;
 
     // Append the inherited variables after the list's null terminator, so that lookups see only the new variables.
     char **kept = variable;
     for (; *inherited; inherited++)
         if (!value_of(variables, *inherited, find(*inherited, '=') - *inherited)) *++kept = *inherited;
     *variable = *kept;
-    *kept = 0;
+    *kept = nullptr;
     return 1;
 }
 
@@ -185,7 +185,7 @@ static const char *executable(const char *name) {
         if (error) FAIL(NOT_EXECUTABLE, "exec: \"", name, "\": ", error_text(error));
         return name;
     }
-    for (const char *end, *at = value_of(variables, "PATH", 4); at; at = *end ? end + 1 : 0) {
+    for (const char *end, *at = value_of(variables, "PATH", 4); at; at = *end ? end + 1 : nullptr) {
         end = find(at, ':');
         if (end - at + length(name) + 2 > PATH_MAX) continue;
         copy(copy(copy(path, at, end - at), "/", end > at), name, length(name) + 1);
@@ -197,7 +197,7 @@ static const char *executable(const char *name) {
 }
 
 // The kernel's stack holds the number of arguments, the arguments, a null pointer and the variables.
-__attribute__((used)) _Noreturn void start(long *stack) {
+[[gnu::used, noreturn]] void start(long *stack) {
     long count = *stack;
     char **given = (char **)stack + 1, **command = arguments;
     if (count == 4 && begins_with(given[1], "wait", sizeof "wait")) termination_log = given[3];
