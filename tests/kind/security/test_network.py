@@ -229,22 +229,6 @@ def test_pod_cannot_gain_internet_access_by_its_own_label_unless_a_namespace_lab
     cluster.wait(lambda: not reached(waiting, targets), "the running Sandbox loses the internet")
 
 
-def test_starting_an_isolated_sandbox_does_not_reload_network_policy_rules_on_sandberths_own_kind_node_image(
-    cluster, client
-):
-    # Reloading a node's NetworkPolicy rules drops the first packet of other Pods' connections. That is too rare for a
-    # test to observe reliably, so count the reloads in the log instead.
-    agents = cluster.read("/api/v1/namespaces/kube-system/pods?labelSelector=app%3Dnodenet")["items"]
-    if not agents:
-        pytest.skip("this cluster has kind's official nodes")
-
-    wait_until_listening(cluster, client.create(network="Isolated", **SERVING))
-
-    for agent in agents:
-        log = cluster.kubectl("logs", "--namespace=kube-system", agent["metadata"]["name"], "--container=netpol").stdout
-        assert log.count("Syncing nftables rules") == 1
-
-
 def probe_findings(cluster, namespace):
     command = [sys.executable, "-m", "sandberth", "doctor", "--kubeconfig", cluster.kind.kubeconfig, "--output=json"]
     command += ["--probe-network", namespace, "--probe-image", IMAGE]

@@ -76,7 +76,7 @@ def built(name: str, known: Mapping[str, Program] = PROGRAMS) -> Path:
 
 
 def kubernetes_version() -> str:
-    """Return the version of Kubernetes that go.mod pins, such as v1.37.2."""
+    """Return the version of Kubernetes that go.mod pins, such as v1.37.3."""
     version = _kubernetes_version(MODULES / "k8s")
     if version is None:
         raise ClusterError("go.mod does not require k8s.io/kubernetes")

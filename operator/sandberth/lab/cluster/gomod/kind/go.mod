@@ -1,6 +1,6 @@
 module sandberth.dev/cluster/kind
 
-go 1.26.0
+go 1.27.0
 
 require sigs.k8s.io/kind v0.33.0
 

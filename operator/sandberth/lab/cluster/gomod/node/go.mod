@@ -1,10 +1,10 @@
 module sandberth.dev/cluster/node
 
-go 1.26.0
+go 1.27.0
 
 require github.com/vishvananda/netlink v1.3.1
 
 require (
 	github.com/vishvananda/netns v0.0.5 // indirect
-	golang.org/x/sys v0.10.0 // indirect
+	golang.org/x/sys v0.51.0 // indirect
 )
