@@ -9,10 +9,12 @@ import asyncio
 import os
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import datetime
 from pathlib import Path
 from statistics import median
+
+from kubernetes.dynamic.exceptions import ServerTimeoutError
 
 import sandberth
 from sandberth.control.cache.stores import Stores
@@ -72,7 +74,8 @@ def burst_on_empty_cluster(cluster, objects, fields, count):
 
 
 def is_emptied(objects, kind):
-    objects.delete_all(kind, NAMESPACE)
+    with suppress(ServerTimeoutError):  # The API server stops after a minute, which is too short for thousands.
+        objects.delete_all(kind, NAMESPACE)
     return not objects.list(kind, NAMESPACE, limit=1)
 
 
