@@ -2,8 +2,8 @@
 #
 #   docker build --tag sandberth:dev .
 #
-# BASE can be any image with a shell, Python 3.11 and pip. PIP_INDEX_URL selects another package index than PyPI.
-ARG BASE=python:3.11-slim
+# BASE can be any image with a shell, Python 3.15 and pip. PIP_INDEX_URL selects another package index than PyPI.
+ARG BASE=python:3.15-slim
 
 FROM ${BASE} AS dependencies
 ARG PIP_INDEX_URL
@@ -40,7 +40,7 @@ RUN python3 -m compileall -q --invalidation-mode unchecked-hash /app/sandberth \
 
 FROM ${BASE}
 # Official images come without the bytecode of the standard library.
-RUN python3 -m compileall -q -x '/(test|tests|idlelib|lib2to3|ensurepip|site-packages)/' \
+RUN python3 -m compileall -q -x '/(test|tests|idlelib|ensurepip|site-packages)/' \
       "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 COPY --from=dependencies /site /opt/sandberth
 COPY --from=sandberth /app/sandberth /opt/sandberth/sandberth

@@ -1,10 +1,8 @@
 """Prepares the test process, so that a run is repeatable and wastes little CPU time."""
 
-import ast
 import gc
 import signal
 import socket
-import sys
 from functools import lru_cache
 from unittest import mock
 
@@ -67,19 +65,3 @@ def refusing_url():
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         yield f"http://127.0.0.1:{taken.getsockname()[1]}"
-
-
-def parse_without_garbage_collection(*arguments, parse=ast.parse, **options):
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        return parse(*arguments, **options)
-    finally:
-        if was_enabled:
-            gc.enable()
-
-
-# Work around CPython issue 106905: before Python 3.11.8, `ast.parse` raises SystemError if garbage collection triggers
-# a nested `ast.parse`. Hypothesis and pytest both call `ast.parse`, and can nest that way.
-if sys.version_info < (3, 11, 8):
-    ast.parse = parse_without_garbage_collection

@@ -10,29 +10,23 @@ jobs:
     name: the README's commands
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    strategy:
-      fail-fast: false
-      matrix: {python: ["3.11", "3.15"]}
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
-        with: {python-version: "${{ matrix.python }}"}
+        with: {python-version: "3.15"}
       - run: make demo
       - run: make test
   test:
     name: lint, unit and integration tests
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    strategy:
-      fail-fast: false
-      matrix: {python: ["3.11", "3.13"]}
     steps:
       - uses: actions/checkout@v7
         with: {fetch-depth: 0}  # a test runs the released operator, from the history
       - uses: actions/setup-python@v7
-        with: {python-version: "${{ matrix.python }}"}
+        with: {python-version: "3.15"}
       - uses: actions/setup-go@v7
-        with: {go-version: "1.26", cache: false}
+        with: {go-version: "1.27", cache: false}
       - uses: actions/cache@v6
         with:
           path: |
@@ -53,9 +47,9 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
-        with: {python-version: "3.11"}
+        with: {python-version: "3.15"}
       - uses: actions/setup-go@v7
-        with: {go-version: "1.26", cache: false}
+        with: {go-version: "1.27", cache: false}
       - uses: actions/cache@v6
         with:
           path: |
@@ -76,9 +70,9 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
-        with: {python-version: "3.11"}
+        with: {python-version: "3.15"}
       - uses: actions/setup-go@v7
-        with: {go-version: "1.26", cache: false}  # make test-gvisor installs the newer Go that gVisor needs
+        with: {go-version: "1.27", cache: false}
       - uses: actions/cache@v6
         with:
           path: ~/.cache/sandberth/programs
@@ -95,7 +89,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
-        with: {python-version: "3.11"}
+        with: {python-version: "3.15"}
       - uses: actions/setup-go@v7
         with: {go-version-file: tests/long/autoscaler/gomod/karpenter/go.mod, cache: false}
       - uses: actions/cache@v6

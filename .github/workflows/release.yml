@@ -17,7 +17,7 @@ jobs:
       - uses: actions/checkout@v7
         with: {persist-credentials: false, fetch-depth: 0}  # tests run the released operators, from the history
       - uses: actions/setup-python@v7
-        with: {python-version: "3.11"}
+        with: {python-version: "3.15"}
       - name: Check the tag and name the image
         id: names
         run: |

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import yaml
 
@@ -22,7 +22,6 @@ from sandberth.lab.cluster.kind.docker import Docker
 from tests.support.recovery import recreating
 
 Object = dict[str, Any]
-T = TypeVar("T")
 
 IMAGE = "sandberth:dev"  # The Sandberth image is loaded on every node, and contains a shell and Python.
 # The SLEEPING command traps SIGTERM so that its Pod stops at once; PID 1 ignores the signal by default. A shell needs
@@ -188,7 +187,7 @@ class ClusterDriver:
         found = self.get(names.SANDBOX_KIND, sandbox, namespace) or {}
         return str(found.get("status", {}).get("nodeName", ""))
 
-    def wait(self, predicate: Callable[[], T], what: str, seconds: float = 60, namespace: str | None = None) -> T:
+    def wait[T](self, predicate: Callable[[], T], what: str, seconds: float = 60, namespace: str | None = None) -> T:
         """Poll `predicate` and return its first true value. On timeout, fail and show the namespace's state."""
         deadline = time.monotonic() + seconds
         while True:

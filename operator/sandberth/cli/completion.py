@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
+lazy from typer.completion import completion_init, get_completion_script  # type: ignore[attr-defined]
 
 VARIABLE = "_SANDBERTH_COMPLETE"  # The completion scripts set this variable to get completions instead of a command.
 _NO_FILES = 4  # Tells kubectl not to complete file names (cobra's ShellCompDirectiveNoFileComp).
@@ -34,8 +35,6 @@ def program_name(called_as: str) -> str:
 def enable_completion() -> None:
     """Enable Typer's shell completion if a completion script started this process."""
     if VARIABLE in os.environ:
-        from typer.completion import completion_init  # type: ignore[attr-defined]  # noqa: PLC0415
-
         completion_init()
 
 
@@ -46,8 +45,6 @@ def print_script(shell: Annotated[CompletionShell, typer.Argument(help="The shel
 
     Example: source <(sandberth completion bash)
     """
-    from typer.completion import get_completion_script  # type: ignore[attr-defined]  # noqa: PLC0415
-
     script = get_completion_script(prog_name="sandberth", complete_var=VARIABLE, shell=shell.value)
     if shell is CompletionShell.BASH:  # Stop bash from adding a space after completing `KEY=`.
         script = script.replace(

@@ -117,7 +117,7 @@ def main() -> None:
         # Redirect stdout to the null device, or Python's flush at exit would fail on the closed pipe again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         code = 1
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt, typer.Abort:
         code = 130
     sys.exit(code)
 

@@ -1,6 +1,7 @@
 """`sandberth version`: prints the versions of this command and of the installation in a cluster."""
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
+lazy import asyncio
 
 import typer
 
@@ -10,9 +11,9 @@ from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfi
 from sandberth.core.errors import SandberthError
 from sandberth.core.wording import one_line
 from sandberth.kube import names
-
-if TYPE_CHECKING:
-    from sandberth.kube.api.client import Client
+lazy from sandberth.cli.doctor.checks.installation import Unread, image_of
+lazy from sandberth.cli.doctor.checks.reading import read_programs, read_served_versions
+lazy from sandberth.kube.api.client import Client
 
 _TIMEOUT_SECONDS = 5.0
 _COLUMNS = (Column("WHAT"), Column("VERSION"))
@@ -49,12 +50,7 @@ def show_version(
     print_answer(output, _COLUMNS, rows, versions, versions)
 
 
-async def _installed(client: "Client", namespace: str) -> dict[str, Any]:
-    import asyncio  # noqa: PLC0415
-
-    from sandberth.cli.doctor.checks.installation import Unread, image_of  # noqa: PLC0415
-    from sandberth.cli.doctor.checks.reading import read_programs, read_served_versions  # noqa: PLC0415
-
+async def _installed(client: Client, namespace: str) -> dict[str, Any]:
     programs, served = await asyncio.gather(read_programs(client, namespace), read_served_versions(client))
     server, *workloads = programs
     images = [None if isinstance(each, Unread) else image_of(each) for each in workloads]

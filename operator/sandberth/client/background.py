@@ -14,13 +14,11 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from concurrent.futures import Future, wait
 from contextlib import AbstractAsyncContextManager, contextmanager
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from sandberth.client.tasks import finish
 from sandberth.client.threads import ThreadPerCall, check_not_finalizing
 
-T = TypeVar("T")
-S = TypeVar("S")
 Cleanup = Callable[[], Awaitable[Any]]
 
 LOG = logging.getLogger(__name__)
@@ -35,7 +33,7 @@ class Caller:
     def __init__(self) -> None:
         self._requests: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
 
-    async def run(self, function: Callable[[], T]) -> T:
+    async def run[T](self, function: Callable[[], T]) -> T:
         """Return what `function` returns in the waiting thread. Its error interrupts the whole call, like Ctrl-C."""
         answer: Future[T] = Future()
 
@@ -46,7 +44,7 @@ class Caller:
         self._requests.put(request)
         return await asyncio.wrap_future(answer)
 
-    def wait_for(self, outcome: "Future[Any]") -> None:
+    def wait_for(self, outcome: Future[Any]) -> None:
         # The main thread polls, because Python may not handle a signal until a wait ends.
         is_main_thread = threading.current_thread() is threading.main_thread()
         poll_seconds = _SIGNAL_POLL_SECONDS if is_main_thread else None
@@ -62,7 +60,7 @@ class Caller:
         self._requests.put(lambda: None)
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """A coroutine whose outcome another thread waits for. Only the event loop calls `start` and `cancel`."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
@@ -89,7 +87,7 @@ class _Call(Generic[T]):
         self._coroutine.close()
         self._cancel_outcome()
 
-    def _copy_outcome(self, task: "asyncio.Task[T]") -> None:
+    def _copy_outcome(self, task: asyncio.Task[T]) -> None:
         if task.cancelled():
             self._cancel_outcome()
         elif (error := task.exception()) is not None:
@@ -144,7 +142,7 @@ class _LoopThread(threading.Thread):
         if threading.current_thread() is not self:
             self.join(_CLEANUP_SECONDS)
 
-    def call(self, coroutine: Coroutine[Any, Any, T], caller: Caller) -> T:
+    def call[T](self, coroutine: Coroutine[Any, Any, T], caller: Caller) -> T:
         call = _Call(coroutine)
         try:
             if isinstance(sys.exception(), KeyboardInterrupt):  # The caller is cleaning up, as in a `finally` block.
@@ -160,7 +158,7 @@ class _LoopThread(threading.Thread):
             raise
         return self._result_of(call.outcome)
 
-    async def call_async(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def call_async[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         call = _Call(coroutine)
         self._submit(call)
         waiting = asyncio.wrap_future(call.outcome)
@@ -176,7 +174,7 @@ class _LoopThread(threading.Thread):
         """Run `cleanup` when the loop ends, unless the resource is released before."""
         self._held[resource] = cleanup
 
-    def release(self, resource: object, cleanup: Callable[[], Awaitable[T]]) -> T | None:
+    def release[T](self, resource: object, cleanup: Callable[[], Awaitable[T]]) -> T | None:
         """Run `cleanup` if the resource is still held. The garbage collector may call this anywhere, at any time."""
         if not self.is_reachable or not self._is_open or resource not in self._held:
             return None
@@ -224,7 +222,7 @@ class _LoopThread(threading.Thread):
             self._schedule(partial(self._last_cleanup.set_result, cleanup))
             self._is_open = False
 
-    def _submit(self, call: _Call[T]) -> None:
+    def _submit[T](self, call: _Call[T]) -> None:
         is_scheduled = self._schedule(call.start)
         if not is_scheduled:
             call.discard()
@@ -237,7 +235,7 @@ class _LoopThread(threading.Thread):
             self._loop.call_soon_threadsafe(callback)
             return True
 
-    def _result_of(self, outcome: "Future[T] | asyncio.Future[T]") -> T:
+    def _result_of[T](self, outcome: Future[T] | asyncio.Future[T]) -> T:
         if not outcome.cancelled():
             return outcome.result()
         if self._failure is not None:
@@ -256,7 +254,7 @@ class BackgroundLoop:
         self._lock = threading.RLock()
         self._thread: _LoopThread | None = None
 
-    def call(self, coroutine: Coroutine[Any, Any, T], caller: Caller | None = None) -> T:
+    def call[T](self, coroutine: Coroutine[Any, Any, T], caller: Caller | None = None) -> T:
         """Run a coroutine and return its result. Through `caller` it can run functions in this thread.
 
         An interruption such as Ctrl-C cancels the coroutine and waits for its cleanup. A second one does not wait.
@@ -264,7 +262,7 @@ class BackgroundLoop:
         """
         return self._start_for(coroutine).call(coroutine, caller or Caller())
 
-    async def call_async(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def call_async[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Do what `call` does, from another event loop. Cancelling this is like an interruption."""
         return await self._start_for(coroutine).call_async(coroutine)
 
@@ -310,7 +308,7 @@ class BackgroundLoop:
 
 
 @contextmanager
-def enter_context(
+def enter_context[S, T](
     loop: BackgroundLoop, manager: AbstractAsyncContextManager[S], convert: Callable[[S], T]
 ) -> Iterator[T]:
     """Enter an asynchronous context until the `with` block ends or the loop is closed."""
@@ -332,7 +330,7 @@ def enter_context(
         thread.release(manager, leave)
 
 
-def iterate(loop: BackgroundLoop, source: AsyncIterator[S], convert: Callable[[S], T]) -> Iterator[T]:
+def iterate[S, T](loop: BackgroundLoop, source: AsyncIterator[S], convert: Callable[[S], T]) -> Iterator[T]:
     """Yield the converted items of an asynchronous iterator. A generator is closed at the end."""
 
     async def next_item() -> S:

@@ -4,15 +4,15 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sized
 from contextlib import contextmanager
-from typing import Any, Generic, TypeVar
+from typing import Any
+
+lazy from rich import console, progress
 
 from sandberth.client.background import Caller
 from sandberth.client.tasks import cancel
 
-T = TypeVar("T")
 
-
-class Items(Generic[T]):
+class Items[T]:
     """The items of a batch, read one at a time. A blocking `caller` creates this and reads them in its own thread."""
 
     def __init__(self, items: Iterable[T], caller: Caller | None = None) -> None:
@@ -30,7 +30,7 @@ class Items(Generic[T]):
         return next(self._remaining, None)
 
 
-async def run_all(
+async def run_all[T](
     job: Callable[[T], Awaitable[Any]],
     items: Iterable[T] | Items[T],
     *,
@@ -84,8 +84,6 @@ def _progress_bar(total: int | None, *, is_shown: bool) -> Iterator[Callable[[in
     if not is_shown:
         yield lambda _ended, _failed: None
         return
-    from rich import console, progress  # noqa: PLC0415 - slow to import
-
     with progress.Progress(
         "Sandboxes",
         progress.BarColumn(),

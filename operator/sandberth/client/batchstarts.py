@@ -30,13 +30,13 @@ _NESTED = (
     "This `map` runs inside another, whose items keep their room until it returns. "
     "If they hold all of it, neither can go on, so lower the `limit` of the outer one"
 )
-_ENCLOSING_BATCH: ContextVar["BatchStarts | None"] = ContextVar("enclosing_batch", default=None)
+_ENCLOSING_BATCH: ContextVar[BatchStarts | None] = ContextVar("enclosing_batch", default=None)
 
 
 class BatchStarts(WaitingRoom):
     """The starts of one call of `map`. Create it in the thread or task that makes the call."""
 
-    def __init__(self, client: "AsyncClient", timeout_seconds: float | None, fields: SandboxFields) -> None:
+    def __init__(self, client: AsyncClient, timeout_seconds: float | None, fields: SandboxFields) -> None:
         super().__init__(timeout_seconds=timeout_seconds, timeout_option="timeout", max_start_seconds=START_SECONDS)
         self._client = client
         self._fields = fields

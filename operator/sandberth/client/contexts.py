@@ -2,12 +2,10 @@
 
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import TracebackType
-from typing import NoReturn, TypeVar
-
-T = TypeVar("T")
+from typing import NoReturn
 
 
-class NeedsWith(AbstractContextManager[T]):
+class NeedsWith[T](AbstractContextManager[T]):
     def __init__(self, manager: AbstractContextManager[T]) -> None:
         self._manager = manager
 
@@ -27,7 +25,7 @@ class NeedsWith(AbstractContextManager[T]):
         )
 
 
-class NeedsAsyncWith(AbstractAsyncContextManager[T]):
+class NeedsAsyncWith[T](AbstractAsyncContextManager[T]):
     def __init__(self, manager: AbstractAsyncContextManager[T]) -> None:
         self._manager = manager
 

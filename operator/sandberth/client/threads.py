@@ -5,9 +5,7 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class ThreadPerCall(ThreadPoolExecutor):
@@ -17,7 +15,7 @@ class ThreadPerCall(ThreadPoolExecutor):
     The base class's pool stays unused, but `loop.set_default_executor` accepts only a ThreadPoolExecutor.
     """
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> "Future[T]":
+    def submit[T](self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         check_not_finalizing()
         outcome: Future[T] = Future()
 
@@ -39,7 +37,7 @@ def check_not_finalizing() -> None:
         raise RuntimeError("Python is exiting: clean up in a `with` block, not in `__del__`")
 
 
-async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
+async def in_thread[T](function: Callable[..., T], *arguments: Any) -> T:
     """Call a blocking function in a new daemon thread, so that it neither occupies a pool nor delays Python's exit."""
     outcome = ThreadPerCall().submit(function, *arguments)
     return await asyncio.wrap_future(outcome)

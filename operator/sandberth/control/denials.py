@@ -8,12 +8,10 @@ and to its sender it just looks slow. No status, backoff or pool is then affecte
 import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import count
-from typing import TypeVar
 
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.retries import backoff_seconds
 
-R = TypeVar("R")
 _FIRST_PAUSE_SECONDS = 0.25
 _MAX_PAUSE_SECONDS = 1.0
 
@@ -26,7 +24,7 @@ class DenialRetries:
         # Without this, each of 5,000 Sandboxes would hold a worker for that long before it could name the permission.
         self._missing: set[tuple[str, str]] = set()
 
-    async def send(self, verb: str, resource: str, request: Callable[[], Awaitable[R]]) -> R:
+    async def send[R](self, verb: str, resource: str, request: Callable[[], Awaitable[R]]) -> R:
         """Return the response to a request. Raises its errors, but a denial only if that has lasted."""
         permission = (verb, resource)
         now_s = asyncio.get_running_loop().time

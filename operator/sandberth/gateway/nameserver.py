@@ -90,7 +90,7 @@ class Nameserver:
             query = dns.message.from_wire(data, question_only=True)
             (question,) = query.question
             response = dns.message.make_response(query, recursion_available=True)
-        except (dns.exception.DNSException, ValueError):
+        except dns.exception.DNSException, ValueError:
             return None
         # Other types get an empty answer. Tools ask for PTR or SRV on their own, which would crowd out real refusals.
         is_for_address = question.rdtype in {dns.rdatatype.A, dns.rdatatype.AAAA}

@@ -136,7 +136,7 @@ class Exchange:
             await self._forward(request, response)
         except Refused as error:
             return _own_response(403, f"Sandberth: {error}\n")
-        except (OSError, ValueError, aiohttp.ClientError):
+        except OSError, ValueError, aiohttp.ClientError:
             if response.prepared:
                 self._connection.task.cancel()  # A body that was cut off must not look complete.
                 raise asyncio.CancelledError from None

@@ -2,9 +2,7 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 try:
     import uvloop
@@ -22,7 +20,7 @@ else:
             """Connect. On failure, detach the given socket from its descriptor, which the transport has closed."""
             try:
                 return await super().create_connection(*arguments, **options)
-            except (OSError, asyncio.CancelledError):
+            except OSError, asyncio.CancelledError:
                 if options.get("sock") is not None:
                     options["sock"].detach()
                 raise
@@ -30,7 +28,7 @@ else:
     new_loop = _Loop
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on a new loop, as `asyncio.run` does."""
     with asyncio.Runner(loop_factory=new_loop) as runner:
         return runner.run(main)

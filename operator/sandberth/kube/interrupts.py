@@ -8,11 +8,10 @@ import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 from sandberth.kube import eventloop
 
-T = TypeVar("T")
 Handler = Callable[[int, FrameType | None], object]
 
 
@@ -76,7 +75,7 @@ def postponed(notify: Callable[[], object] = lambda: None) -> Iterator[None]:
             signal.raise_signal(received[0])
 
 
-def run_cancellable(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
+def run_cancellable[T](main: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run `main` on a new event loop. A signal cancels it, and takes effect once it has ended."""
     # `loop.add_signal_handler` is not used, because a closing loop leaves SIGTERM and SIGHUP fatal.
     with asyncio.Runner(loop_factory=eventloop.new_loop) as runner:
@@ -86,7 +85,7 @@ def run_cancellable(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
             return loop.run_until_complete(task)
 
 
-def run_with_cleanup(work: Callable[[ExitStack], T]) -> T:
+def run_with_cleanup[T](work: Callable[[ExitStack], T]) -> T:
     """Run `work`, which signals interrupt with KeyboardInterrupt, and then the cleanup that it has put on the stack.
 
     No signal can prevent or interrupt that cleanup. A context manager could not promise this, because Python handles

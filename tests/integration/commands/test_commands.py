@@ -98,7 +98,7 @@ def test_wait_command_notices_sandboxes_deleted_while_it_waits(
 ) -> None:
     command = [sys.executable, "-m", "sandberth", "wait", "--kubeconfig", str(cluster.kubeconfig), "-n", namespace]
 
-    def waiting(*arguments: str, first_line: str) -> "subprocess.Popen[str]":
+    def waiting(*arguments: str, first_line: str) -> subprocess.Popen[str]:
         """Start `sandberth wait` and return after its first line of output, which shows that its watch has begun."""
         process = subprocess.Popen(
             [*command, *arguments], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, bufsize=1
@@ -172,16 +172,16 @@ def test_commands_that_need_a_container_say_that_simulated_nodes_run_nothing(
 # --- doctor ---
 
 
-def finding(result: "subprocess.CompletedProcess[str]", check: str) -> list[dict[str, Any]]:
+def finding(result: subprocess.CompletedProcess[str], check: str) -> list[dict[str, Any]]:
     """Return the findings of one check from the JSON output of `sandberth doctor`."""
     return [each for each in json.loads(result.stdout)["findings"] if each["check"] == check]
 
 
-def messages(result: "subprocess.CompletedProcess[str]", check: str) -> str:
+def messages(result: subprocess.CompletedProcess[str], check: str) -> str:
     return "\n".join(each["message"] for each in finding(result, check))
 
 
-def severities(result: "subprocess.CompletedProcess[str]", *checks: str) -> set[str]:
+def severities(result: subprocess.CompletedProcess[str], *checks: str) -> set[str]:
     return {each["severity"] for check in checks for each in finding(result, check)}
 
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import yaml
 from kubernetes import client, config
@@ -26,7 +26,6 @@ from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.lab.cluster.running import programs_of
 
 Object = dict[str, Any]
-T = TypeVar("T")
 
 CREDENTIAL = "authentication.kubernetes.io/credential-id"
 API_VERSIONS = {
@@ -48,7 +47,7 @@ API_VERSIONS = {
 }
 
 
-def wait_for(claim: Callable[[], T | None], seconds: float = 20, what: str | Callable[[], str] = "") -> T:
+def wait_for[T](claim: Callable[[], T | None], seconds: float = 20, what: str | Callable[[], str] = "") -> T:
     """Poll `claim` and return its first true value, or fail after `seconds`.
 
     `what` describes the awaited state in the failure message. It may be a function that returns the description.
@@ -88,7 +87,7 @@ class Objects:
         connection.default_headers.update(headers or {})
         self._client = DynamicClient(connection, cache_file=str(cache))
 
-    def impersonating(self, user: str, node: str | None = None) -> "Objects":
+    def impersonating(self, user: str, node: str | None = None) -> Objects:
         """Return a client that impersonates a user. With `node`, it acts as if its token were bound to that node."""
         headers = {"Impersonate-User": user}
         if node is not None:

@@ -80,7 +80,7 @@ class Calls:
         self.begin()
         try:
             self._sandbox.files.download("/tmp/source", target)
-        except (ExecInterrupted, FileError):
+        except ExecInterrupted, FileError:
             assert target.read_bytes() in {b"old", self._content}
             raise
         assert target.read_bytes() == self._content

@@ -20,7 +20,7 @@ WHERE = ("--namespace", names.NAMESPACE)
 
 
 @contextmanager
-def dashboard(cluster: ClusterDriver, folder: Path) -> Iterator["subprocess.Popen[str]"]:
+def dashboard(cluster: ClusterDriver, folder: Path) -> Iterator[subprocess.Popen[str]]:
     """Run `sandberth dashboard` against the test cluster."""
     log = (folder / "dashboard.log").open("w")
     argv = [sys.executable, "-u", "-m", "sandberth", "dashboard", "--no-open", "--name", cluster.kind.name]
@@ -55,7 +55,7 @@ def role_at(url: str) -> str:
     try:
         with urllib.request.urlopen(f"{url}events", timeout=5) as answer:
             return str(json.loads(answer.readline().removeprefix(b"data: "))["process"]["role"])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

@@ -66,7 +66,7 @@ class Inventory:
     pools: list[Object] = field(default_factory=list)
 
     @classmethod
-    async def read(cls, env: Environment) -> "Inventory":
+    async def read(cls, env: Environment) -> Inventory:
         paths = (sandbox_path(NAMESPACE), pod_path(), node_path(), capacity_path(), pool_path(NAMESPACE))
         lists = [await env.until_success(lambda path=path: env.client.get(path)) for path in paths]
         return cls(*(each["items"] for each in lists))

@@ -56,7 +56,7 @@ class Settings:
     report_seconds: float = 2.0
     name: str = field(default_factory=lambda: f"chaos-{os.getpid()}")
 
-    def with_unbound_pods(self) -> "Settings":
+    def with_unbound_pods(self) -> Settings:
         return replace(self, unbound=True, size=_SMALL_NODE)
 
     def operator_options(self) -> tuple[str, ...]:

@@ -153,7 +153,7 @@ class History:
                         position = event["object"]["metadata"]["resourceVersion"]
                         if event["type"] != "BOOKMARK":
                             take(event["object"], event["type"] == "DELETED")
-            except (SandberthError, msgspec.DecodeError):
+            except SandberthError, msgspec.DecodeError:
                 # The API server may be restarting, so wait and resume the watch from the same resourceVersion.
                 await asyncio.sleep(0.3)
 

@@ -115,7 +115,7 @@ class Replica(Supervised):
             try:
                 async with session.get(f"http://{LOOPBACK}:{self.port}/readyz") as answer:
                     self.ready = answer.status == 200
-            except (aiohttp.ClientError, OSError, TimeoutError):
+            except aiohttp.ClientError, OSError, TimeoutError:
                 self.ready = False
             await asyncio.sleep(_PROBE_SECONDS)
 

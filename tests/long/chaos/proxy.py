@@ -169,7 +169,7 @@ class Proxy:
             return _broken(request)
         try:
             answer, body = await asyncio.shield(delivery)
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             return _broken(request)
         if rule is not None:
             instead = await self._after(rule, request, answer, body)
@@ -241,7 +241,7 @@ class Proxy:
             self.wrote_at = time.monotonic()
         return answer, body
 
-    def _delivered(self, delivery: "asyncio.Task[Any]") -> None:
+    def _delivered(self, delivery: asyncio.Task[Any]) -> None:
         self._deliveries.discard(delivery)
         if not delivery.cancelled():
             # Retrieve the task's exception, or asyncio logs it as never retrieved after a client disconnects.
@@ -261,7 +261,7 @@ class Proxy:
                 finally:
                     self.watches.discard(watch)
                 return response
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             return _broken(request)
 
     async def _pass_lines(self, watch: Watch, answer: aiohttp.ClientResponse, request: web.Request) -> None:
@@ -273,7 +273,7 @@ class Proxy:
                     break
                 if end:
                     await watch.send(whole)
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             if not watch.silent:
                 raise
         if watch.silent:  # On a half-open connection, the client does not learn that the server closed the watch.

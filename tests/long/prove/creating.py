@@ -1,7 +1,6 @@
 """Defines the simulation steps for Pod creates and the Pod watch. The other steps are in `rules.py`."""
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from sandberth.control.scheduling.attempt import Attempts
 from sandberth.kube.api.errors import ApiError, Unreachable
@@ -10,7 +9,6 @@ from tests.long.prove.checks import checking_subtraction
 from tests.long.prove.simulated_cluster import SIZES, Machine, Pod, Request, SimulatedCluster
 from tests.long.prove.simulated_operator import SandboxState, SimulatedOperator
 
-T = TypeVar("T")
 REFUSAL = ApiError(403, "Forbidden", "exceeded quota")
 BUSY = ApiError(500, "InternalError", "try again")
 
@@ -36,7 +34,7 @@ class Creating:
 
     # --- Random choices ---
 
-    def pick(self, items: Sequence[T]) -> T | None:
+    def pick[T](self, items: Sequence[T]) -> T | None:
         return items[self.below(len(items))] if items else None
 
     def chance(self, one_in: int) -> bool:

@@ -126,7 +126,7 @@ class Mutant:
     """Pairs a deliberately wrong ledger or operator class with the tests that must fail because of it."""
 
     name: str
-    wrong: type[Ledger] | type[SimulatedOperator]
+    wrong: type[Ledger | SimulatedOperator]
     cases: tuple[Callable[..., None], ...]
 
     @property

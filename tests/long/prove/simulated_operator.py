@@ -44,10 +44,10 @@ class _PendingRequest:
 
 
 class _NullMetrics:
-    def __getattr__(self, _: str) -> "_NullMetrics":
+    def __getattr__(self, _: str) -> _NullMetrics:
         return self
 
-    def labels(self, *_: object) -> "_NullMetrics":
+    def labels(self, *_: object) -> _NullMetrics:
         return self
 
     def inc(self) -> None:
@@ -254,7 +254,7 @@ class SimulatedOperator:
             sandbox.request = resume(sandbox.sending)
         except StopIteration:
             sandbox.sending = sandbox.request = None
-        except (Rejected, NameTaken):
+        except Rejected, NameTaken:
             sandbox.sending = sandbox.request = None
         except Unanswered:
             sandbox.sending = sandbox.request = None

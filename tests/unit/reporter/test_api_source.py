@@ -91,7 +91,7 @@ class ClusterFake(Client):
         items = list(self.objects[path].values())
         return msgspec.json.encode({"metadata": {"resourceVersion": str(self.version)}, "items": items})
 
-    async def watch_lines(self, path: str, *_: Any, **__: Any) -> AsyncGenerator[bytes, None]:
+    async def watch_lines(self, path: str, *_: Any, **__: Any) -> AsyncGenerator[bytes]:
         stream: asyncio.Queue[bytes] = asyncio.Queue()
         self.streams[path].append(stream)
         while True:

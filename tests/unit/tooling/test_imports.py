@@ -27,10 +27,10 @@ def test_core_modules_do_not_import_kopf_kubernetes_or_aiohttp(module: str) -> N
     assert done.stderr.strip() == "[]"
 
 
-def test_adapter_for_harbor_says_which_python_harbor_needs_if_that_is_missing() -> None:
+def test_adapter_for_harbor_says_how_to_install_harbor_if_that_is_missing() -> None:
     done = run_python("import sandberth.frameworks.harbor")
 
-    assert "It needs Python 3.12 or later" in done.stderr
+    assert "Harbor is not installed. Run pip install '.[harbor]'" in done.stderr
 
 
 def test_node_reporter_does_not_import_heavy_libraries() -> None:

@@ -12,6 +12,7 @@ from types import FrameType
 import typer
 
 from sandberth.core.errors import SandberthError
+lazy from sandberth.kube.interrupts import endings, handled_by
 
 
 def command_folder() -> Path:
@@ -44,7 +45,6 @@ def one_line_errors() -> Iterator[None]:
 @contextmanager
 def interruptible() -> Iterator[None]:
     """Treat SIGTERM and a closed terminal as Ctrl-C, so that a half-started cluster is stopped in all cases."""
-    from sandberth.kube.interrupts import endings, handled_by  # noqa: PLC0415
 
     def interrupt(_: int, frame: FrameType | None) -> None:
         # Call the current Ctrl-C handler, because asyncio installs its own, which cancels the main task cleanly.

@@ -10,14 +10,16 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import lru_cache
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import typer
+lazy import yaml
+lazy from rich.cells import cell_len
+lazy from rich.console import Console
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from sandberth.core.wording import printable
-
-if TYPE_CHECKING:
-    from rich.console import Console
 
 _GAP = 2  # The number of spaces between two columns.
 _FOLDED_WIDTH = 20  # A column whose text wraps is at least this many characters wide.
@@ -63,10 +65,8 @@ Cell = str | Styled | None
 """A table cell. None means that the value is unknown, and is shown as a dash."""
 
 
-def console() -> "Console":
+def console() -> Console:
     """Return rich's console on stdout. Without a terminal it has no colour and no width limit."""
-    from rich.console import Console  # noqa: PLC0415 - Import late to keep --help fast.
-
     return Console(highlight=False, markup=False, emoji=False, width=None if sys.stdout.isatty() else 10_000)
 
 
@@ -91,17 +91,15 @@ def table_lines(columns: Sequence[Column], rows: Iterable[Sequence[Cell]], *, wi
 
 
 @lru_cache(maxsize=32)
-def _escape_codes(out: "Console", style: str) -> tuple[str, str]:
+def _escape_codes(out: Console, style: str) -> tuple[str, str]:
     """Return the escape codes before and after text in a style. Both are empty if stdout is not a terminal."""
-    from rich.text import Text  # noqa: PLC0415
-
     with out.capture() as capture:
         out.print(Text("|", style=style), end="")
     before, _, after = capture.get().partition("|")
     return before, after
 
 
-def _line(out: "Console", columns: Sequence[Column], row: Sequence[Styled], widths: Sequence[int]) -> str:
+def _line(out: Console, columns: Sequence[Column], row: Sequence[Styled], widths: Sequence[int]) -> str:
     # The `rich` library takes half a second for a table of 1,000 rows, so it is used only when cells must wrap.
     parts = []
     for column, cell, width in zip(columns, row, widths, strict=True):
@@ -113,11 +111,8 @@ def _line(out: "Console", columns: Sequence[Column], row: Sequence[Styled], widt
 
 
 def _folded_lines(
-    out: "Console", columns: Sequence[Column], cells: Sequence[Sequence[Styled]], widths: Sequence[int]
+    out: Console, columns: Sequence[Column], cells: Sequence[Sequence[Styled]], widths: Sequence[int]
 ) -> list[str]:
-    from rich.table import Table  # noqa: PLC0415
-    from rich.text import Text  # noqa: PLC0415
-
     table = Table(box=None, pad_edge=False, padding=(0, _GAP, 0, 0), header_style="bold")
     needed = 0
     for column, widest in zip(columns, widths, strict=True):
@@ -141,8 +136,6 @@ def _folded_lines(
 
 def print_document(document: Any, output: Output) -> None:
     if output is Output.YAML:
-        import yaml  # noqa: PLC0415
-
         dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
         document = json.loads(json.dumps(document))  # Converting through JSON removes enums, which PyYAML cannot dump.
         text: str = yaml.dump(document, Dumper=dumper, sort_keys=False, allow_unicode=True, width=120)
@@ -173,6 +166,4 @@ def _styled(cell: Cell) -> Styled:
 def _width(text: str) -> int:
     if text.isascii():
         return len(text)
-    from rich.cells import cell_len  # noqa: PLC0415
-
     return cell_len(text)

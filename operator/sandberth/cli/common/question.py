@@ -7,20 +7,17 @@ import re
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import Annotated
+lazy import asyncio
 
 import typer
 
 from sandberth.cli.common.roles import missing_right_message
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-
-if TYPE_CHECKING:
-    from sandberth.kube.api.client import Client
-    from sandberth.kube.api.errors import ApiError
-    from sandberth.kube.api.kubeconfig import ClusterAccess
-
-T = TypeVar("T")
+lazy from sandberth.kube.api.client import Client
+lazy from sandberth.kube.api.errors import ApiError, Unreachable
+lazy from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
 
 _CLUSTER = "Cluster"
 _TIMEOUT_SECONDS = 30.0
@@ -91,10 +88,10 @@ class NoAnswer(SandberthError):  # noqa: N818
     """A request failed or was rejected. The message suggests a fix."""
 
 
-def ask(
+def ask[T](
     kubeconfig: Path | None,
     context: str | None,
-    question: Callable[["Client"], Awaitable[T]],
+    question: Callable[[Client], Awaitable[T]],
     *,
     timeout_seconds: float = _TIMEOUT_SECONDS,
 ) -> T:
@@ -102,11 +99,6 @@ def ask(
 
     Raises KubeconfigError, or NoAnswer with a one-line hint if a request fails or is rejected.
     """
-    import asyncio  # noqa: PLC0415 - Import late to keep --help fast.
-
-    from sandberth.kube.api.client import Client  # noqa: PLC0415
-    from sandberth.kube.api.kubeconfig import cluster_access  # noqa: PLC0415
-
     access = cluster_access(kubeconfig, context=context)
 
     async def asking() -> T:
@@ -118,10 +110,8 @@ def ask(
 
 
 @contextmanager
-def hints(access: "ClusterAccess") -> Iterator[None]:
+def hints(access: ClusterAccess) -> Iterator[None]:
     """Convert a failed or rejected API request into a NoAnswer error whose message suggests a fix."""
-    from sandberth.kube.api.errors import ApiError, Unreachable  # noqa: PLC0415
-
     try:
         yield
     except Unreachable as error:
@@ -139,7 +129,7 @@ def hints(access: "ClusterAccess") -> Iterator[None]:
         raise NoAnswer(rejection_message(error)) from error
 
 
-def rejection_message(error: "ApiError") -> str:
+def rejection_message(error: ApiError) -> str:
     """Return a one-line message for a rejected request, with the fix."""
     if error.status == 401:
         return "the API server does not accept the kubeconfig's credentials (401): log in again, or renew the token"

@@ -11,6 +11,7 @@ from sandberth.cli.common.durations import duration_seconds
 from sandberth.cli.components.operator import KubeconfigOption, MetricsHost, MetricsPort
 from sandberth.core.resources import Resources
 from sandberth.reporter.settings import KubeletSettings, ReporterSettings, ReportPhase, UsageSource
+lazy from sandberth.reporter import api_process, kubelet_process
 
 
 class ReportSource(StrEnum):
@@ -136,8 +137,6 @@ def run_reporter(
             raise typer.BadParameter("--source kubelet needs --node-name")
         if kubelet_insecure_tls and kubelet_ca is not None:
             raise typer.BadParameter("--kubelet-insecure-tls and --kubelet-ca exclude each other")
-        from sandberth.reporter import kubelet_process  # noqa: PLC0415 - Import only what the chosen source needs.
-
         kubelet_process.become_process(
             KubeletSettings(
                 node_name=node_name,
@@ -155,7 +154,5 @@ def run_reporter(
                 metrics_port=metrics_port,
             )
         )
-    from sandberth.reporter import api_process  # noqa: PLC0415 - aiohttp is slow to import.
-
     settings = ReporterSettings(interval_seconds=seconds, usage=usage, phase=phase)
     api_process.run_process(settings, kubeconfig=kubeconfig, host=metrics_host, port=metrics_port)

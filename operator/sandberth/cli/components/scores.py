@@ -15,6 +15,8 @@ from sandberth.cli.components.operator import (
     NamespaceOption,
 )
 from sandberth.kube import names
+lazy from sandberth.control.extender.process import run_scores
+lazy from sandberth.control.settings import ScoreSettings, Settings
 
 
 def serve_scores(
@@ -66,9 +68,6 @@ def serve_scores(
     profiles = frozenset(scheduler_name.replace(",", " ").split())
     if not profiles:
         raise typer.BadParameter("name at least one profile, such as sandberth", param_hint="'--scheduler-name'")
-    from sandberth.control.extender.process import run_scores  # noqa: PLC0415 - Import late to keep --help fast.
-    from sandberth.control.settings import ScoreSettings, Settings  # noqa: PLC0415
-
     settings = Settings(
         kubeconfig=kubeconfig,
         namespace=namespace,

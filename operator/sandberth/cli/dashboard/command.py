@@ -5,12 +5,18 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated
+lazy import webbrowser
 
 import typer
 
 from sandberth.cli.common.outcome import interruptible
 from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfig, ask
 from sandberth.kube import names
+lazy from sandberth.cli.dashboard.leaderforward import LeaderForward
+lazy from sandberth.lab.cluster.kind.cluster import KindCluster
+lazy from sandberth.lab.cluster.local import LocalCluster
+lazy from sandberth.lab.cluster.places import clusters_directory, is_cluster_name
+lazy from sandberth.lab.cluster.services import OPERATOR, SCORES, page_url
 
 
 def open_dashboard(
@@ -41,13 +47,8 @@ def open_dashboard(
     """
     cluster, kubeconfig = cluster_of(name, kubeconfig)
     if cluster is not None:
-        from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
-        from sandberth.lab.cluster.services import OPERATOR, SCORES, page_url  # noqa: PLC0415
-
         _show(page_url(LocalCluster(cluster), SCORES if scheduler else OPERATOR), browser=browser)
         return
-    from sandberth.cli.dashboard.leaderforward import LeaderForward  # noqa: PLC0415
-
     program = "scheduler" if scheduler else "operator"
     show = partial(_show, browser=browser)
     with interruptible(), suppress(KeyboardInterrupt):
@@ -59,10 +60,6 @@ def cluster_of(name: str | None, kubeconfig: Path | None) -> tuple[str | None, P
 
     A kind cluster is treated like any other cluster: only its kubeconfig is returned.
     """
-    from sandberth.lab.cluster.kind.cluster import KindCluster  # noqa: PLC0415
-    from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
-    from sandberth.lab.cluster.places import clusters_directory, is_cluster_name  # noqa: PLC0415
-
     if name is not None:
         kind = KindCluster(name)
         return (None, kind.kubeconfig) if kind.exists() else (name, None)
@@ -72,8 +69,6 @@ def cluster_of(name: str | None, kubeconfig: Path | None) -> tuple[str | None, P
 
 
 def _show(url: str, *, browser: bool) -> None:
-    import webbrowser  # noqa: PLC0415
-
     typer.echo(f"The dashboard is at {url}")
     if browser and not webbrowser.open(url):
         typer.echo("no browser found; open the address manually", err=True)

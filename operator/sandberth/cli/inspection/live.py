@@ -7,25 +7,21 @@ import logging
 import sys
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import typer
+lazy from rich.console import Console
+lazy from rich.live import Live
+lazy from rich.text import Text
 
 from sandberth.core.errors import SandberthError
-
-if TYPE_CHECKING:
-    from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
+lazy from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 
 
-async def show_live(snapshot: "ClusterSnapshot", interval_seconds: float, lines: Callable[[], list[str]]) -> None:
+async def show_live(snapshot: ClusterSnapshot, interval_seconds: float, lines: Callable[[], list[str]]) -> None:
     """Redraw `lines` at each interval until Ctrl-C: in place on a terminal, appended in a pipe.
 
     If the API server is unreachable, the last known state stays and the last line shows the error.
     """
-    from rich.console import Console  # noqa: PLC0415
-    from rich.live import Live  # noqa: PLC0415
-    from rich.text import Text  # noqa: PLC0415
-
     gc.enable()
     # Turn off log messages, because the status line below the table shows errors.
     logging.getLogger("sandberth").setLevel(logging.CRITICAL)
@@ -51,7 +47,7 @@ async def show_live(snapshot: "ClusterSnapshot", interval_seconds: float, lines:
                     await asyncio.sleep(interval_seconds)
 
 
-async def _refresh(snapshot: "ClusterSnapshot") -> str:
+async def _refresh(snapshot: ClusterSnapshot) -> str:
     """Refresh the snapshot and return the status text for the table's last line."""
     try:
         await snapshot.refresh()

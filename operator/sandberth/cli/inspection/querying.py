@@ -4,25 +4,20 @@ import gc
 import logging
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
 
 import typer
 
 from sandberth.cli.common.question import ask
 from sandberth.core.wording import one_line
-
-if TYPE_CHECKING:
-    from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
-    from sandberth.kube.api.client import Client
-
-T = TypeVar("T")
+lazy from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
+lazy from sandberth.kube.api.client import Client
 
 
-def query_snapshot(
+def query_snapshot[T](
     kubeconfig: Path | None,
     context: str | None,
     operator_namespace: str,
-    question: Callable[["ClusterSnapshot"], Awaitable[T]],
+    question: Callable[[ClusterSnapshot], Awaitable[T]],
     *,
     seed: int | None = None,
 ) -> T:
@@ -33,9 +28,7 @@ def query_snapshot(
     gc.disable()  # Most commands exit too soon to need garbage collection. --watch enables it again.
     logging.basicConfig(format="sandberth: %(message)s", level=logging.WARNING)
 
-    async def asking(client: "Client") -> T:
-        from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot  # noqa: PLC0415 - Import late to keep --help fast.
-
+    async def asking(client: Client) -> T:
         snapshot = ClusterSnapshot(client, operator_namespace, seed=seed)
         answer = await question(snapshot)
         for problem in snapshot.flag_problems:

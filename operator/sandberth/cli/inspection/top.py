@@ -1,7 +1,7 @@
 """`sandberth top`: shows the load of every node and its placement score for one more Sandbox."""
 
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -14,13 +14,16 @@ from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format
 from sandberth.core.usage.profiles import CPU
 from sandberth.core.wording import counted, one_line
 from sandberth.kube import names
-
-if TYPE_CHECKING:
-    from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
-    from sandberth.cli.inspection.analysis.nodes import NodeRow
-    from sandberth.control.dashboard.pools import PoolRow
-    from sandberth.core.resources import Resources
-    from sandberth.kube.resources.sandbox import Sandbox
+lazy from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
+lazy from sandberth.cli.inspection.analysis.nodes import NodeRow, rows_of
+lazy from sandberth.cli.inspection.live import show_live
+lazy from sandberth.control.dashboard.pools import PoolRow, pool_rows
+lazy from sandberth.control.scheduling.requirements import requirements_of
+lazy from sandberth.core.histogram import bar_length
+lazy from sandberth.core.placement.spread import cpu_spread, spread_of
+lazy from sandberth.core.resources import Resources
+lazy from sandberth.kube.manifest import InvalidManifest, sized
+lazy from sandberth.kube.resources.sandbox import Sandbox
 
 _BAR = 20
 _GIBIBYTE = 2**30  # The table shows all memory in this unit, so that nodes can be compared.
@@ -115,13 +118,11 @@ def show_top(
         raise typer.BadParameter("--watch requires --output table or wide")
     node_table = NodeTable(sandbox, labels, sort, bars, output)
 
-    async def question(snapshot: "ClusterSnapshot") -> None:
+    async def question(snapshot: ClusterSnapshot) -> None:
         await snapshot.take()
         if snapshot.pools_problem:
             typer.echo(f"sandberth: {snapshot.pools_problem}", err=True)
         if watch:
-            from sandberth.cli.inspection.live import show_live  # noqa: PLC0415
-
             await show_live(snapshot, interval, lambda: node_table.live_lines(snapshot))
         else:
             node_table.print(snapshot)
@@ -129,9 +130,7 @@ def show_top(
     query_snapshot(kubeconfig, context, operator_namespace, question)
 
 
-def _sandbox(cpu: str, memory: str) -> "Sandbox":
-    from sandberth.kube.manifest import InvalidManifest, sized  # noqa: PLC0415
-
+def _sandbox(cpu: str, memory: str) -> Sandbox:
     try:
         return sized(cpu, memory, {}, "default")
     except InvalidManifest as error:
@@ -141,16 +140,14 @@ def _sandbox(cpu: str, memory: str) -> "Sandbox":
 class NodeTable:
     """Prints a cluster snapshot with the filter, sort order and output format that the user chose."""
 
-    def __init__(self, sandbox: "Sandbox", labels: dict[str, str], sort: Sorting, bars: Bars, output: Output) -> None:
-        from sandberth.control.scheduling.requirements import requirements_of  # noqa: PLC0415
-
+    def __init__(self, sandbox: Sandbox, labels: dict[str, str], sort: Sorting, bars: Bars, output: Output) -> None:
         self._requirements = requirements_of(sandbox.spec)
         self._labels = labels
         self._sort = sort
         self._bars = bars
         self._output = output
 
-    def print(self, snapshot: "ClusterSnapshot") -> None:
+    def print(self, snapshot: ClusterSnapshot) -> None:
         if self._output in {Output.TABLE, Output.WIDE}:
             typer.echo("\n".join(self.lines(snapshot)))
             return
@@ -163,11 +160,11 @@ class NodeTable:
         }
         print_answer(self._output, (), (), document, (f"node/{row.name}" for row in rows))
 
-    def live_lines(self, snapshot: "ClusterSnapshot") -> list[str]:
+    def live_lines(self, snapshot: ClusterSnapshot) -> list[str]:
         """Return the table with the flags' problems, which stderr would show only when the command ends."""
         return [*self.lines(snapshot), *map(one_line, snapshot.flag_problems)]
 
-    def lines(self, snapshot: "ClusterSnapshot") -> list[str]:
+    def lines(self, snapshot: ClusterSnapshot) -> list[str]:
         rows = self._rows(snapshot)
         figures = [self._figure(row) for row in rows]
         most = max(figures, default=0.0)
@@ -187,17 +184,15 @@ class NodeTable:
             _flags_line(snapshot),
         ]
 
-    def _figure(self, row: "NodeRow") -> float:
+    def _figure(self, row: NodeRow) -> float:
         return (row.score or 0.0) if self._bars is Bars.SCORE else float(row.sandboxes)
 
-    def _rows(self, snapshot: "ClusterSnapshot") -> "list[NodeRow]":
-        from sandberth.cli.inspection.analysis.nodes import rows_of  # noqa: PLC0415
-
+    def _rows(self, snapshot: ClusterSnapshot) -> list[NodeRow]:
         nodes = (node.facts for node in snapshot.fleet.nodes.values())
         selected = {node.name for node in nodes if self._labels.items() <= node.labels.items()}
         return sorted((row for row in rows_of(snapshot, self._requirements) if row.name in selected), key=self._order)
 
-    def _order(self, row: "NodeRow") -> float:
+    def _order(self, row: NodeRow) -> float:
         return {
             Sorting.NAME: 0.0,  # The rows are already in name order, which a stable sort with a constant key preserves.
             Sorting.SCORE: float("inf") if row.score is None else row.score,
@@ -208,18 +203,16 @@ class NodeTable:
         }[self._sort]
 
 
-def _pools(snapshot: "ClusterSnapshot") -> "list[PoolRow]":
-    from sandberth.control.dashboard.pools import pool_rows  # noqa: PLC0415
-
+def _pools(snapshot: ClusterSnapshot) -> list[PoolRow]:
     return pool_rows(snapshot.state.stores.pools)
 
 
-def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:
+def _cells(row: NodeRow, *, warm: bool) -> tuple[Cell, ...]:
 
-    def cpu(amount: "Resources | None") -> str | None:
+    def cpu(amount: Resources | None) -> str | None:
         return None if amount is None else cores_text(amount.cpu_millicores)
 
-    def memory(amount: "Resources") -> str:
+    def memory(amount: Resources) -> str:
         return bytes_text(amount.memory_bytes, in_unit_of=_GIBIBYTE)
 
     return (
@@ -245,13 +238,13 @@ def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:
     )
 
 
-def _score(row: "NodeRow") -> Cell:
+def _score(row: NodeRow) -> Cell:
     if row.score is not None:
         return f"{row.score:.4f}"
     return Styled(row.rejection or "", "" if row.is_for_system_pods else "red")
 
 
-def _status(row: "NodeRow") -> Cell:
+def _status(row: NodeRow) -> Cell:
     words = [row.reason]
     if row.is_stale and row.reason != "Stale":
         words.append("Stale")
@@ -265,7 +258,7 @@ def _status(row: "NodeRow") -> Cell:
     return Styled(text, "" if row.freshness == "Fresh" else "yellow")
 
 
-def _age(row: "NodeRow") -> Cell:
+def _age(row: NodeRow) -> Cell:
     if row.report_age_seconds is None:
         return None
     seconds = int(row.report_age_seconds)
@@ -274,14 +267,10 @@ def _age(row: "NodeRow") -> Cell:
 
 
 def _bar(figure: float, most: float) -> str:
-    from sandberth.core.histogram import bar_length  # noqa: PLC0415
-
     return "#" * bar_length(figure, most, _BAR)
 
 
-def _summary(snapshot: "ClusterSnapshot", rows: "list[NodeRow]") -> dict[str, Any]:
-    from sandberth.core.placement.spread import cpu_spread, spread_of  # noqa: PLC0415
-
+def _summary(snapshot: ClusterSnapshot, rows: list[NodeRow]) -> dict[str, Any]:
     by_name = {row.name: row for row in rows}
     nodes = list(snapshot.fleet.by_names(by_name))
     held = cpu_spread(nodes, snapshot.parameters)
@@ -305,7 +294,7 @@ def _summary(snapshot: "ClusterSnapshot", rows: "list[NodeRow]") -> dict[str, An
     }
 
 
-def _summary_line(snapshot: "ClusterSnapshot", rows: "list[NodeRow]") -> str:
+def _summary_line(snapshot: ClusterSnapshot, rows: list[NodeRow]) -> str:
     found = _summary(snapshot, rows)
     working = found["schedulable"] + found["dedicated"]
     dedicated = f" ({found['dedicated']} with a toleration)" if found["dedicated"] else ""
@@ -318,7 +307,7 @@ def _summary_line(snapshot: "ClusterSnapshot", rows: "list[NodeRow]") -> str:
     ) + (f"; {counted(found['warm'], 'warm Pod')}" if found["warm"] else "")
 
 
-def _flags_line(snapshot: "ClusterSnapshot") -> str:
+def _flags_line(snapshot: ClusterSnapshot) -> str:
     parameters = snapshot.parameters
     k = "all" if parameters.sample_size is None else parameters.sample_size
     line = (
@@ -332,9 +321,9 @@ def _flags_line(snapshot: "ClusterSnapshot") -> str:
     return line
 
 
-def _entry(row: "NodeRow") -> dict[str, Any]:
+def _entry(row: NodeRow) -> dict[str, Any]:
 
-    def amounts(amount: "Resources | None") -> dict[str, str] | None:
+    def amounts(amount: Resources | None) -> dict[str, str] | None:
         if amount is None:
             return None
         return {"cpu": format_cpu(amount.cpu_millicores), "memory": format_bytes(amount.memory_bytes)}

@@ -6,9 +6,11 @@ from dataclasses import replace
 from enum import StrEnum
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
+lazy from rich.console import Console
+lazy from rich.table import Table
 
 from sandberth.cli.common.outcome import interruptible
 from sandberth.cli.common.output import TableOrJson
@@ -20,11 +22,13 @@ from sandberth.lab.sim import options
 from sandberth.lab.sim.distributions import parse_times
 from sandberth.lab.sim.traces import CPU_FIELD, MAX_FILE_MIB, read_traces
 from sandberth.reporter.settings import ReportPhase
-
-if TYPE_CHECKING:
-    from rich.table import Table
-
-    from sandberth.lab.sim.settings import SimulationSettings
+lazy from sandberth.lab.sim import cpu, memory, text
+lazy from sandberth.lab.sim.plot import save_plot
+lazy from sandberth.lab.sim.progress import progress_bar
+lazy from sandberth.lab.sim.runs import as_json, run_all
+lazy from sandberth.lab.sim.scenarios import SCENARIOS
+lazy from sandberth.lab.sim.settings import SimulationSettings
+lazy from sandberth.lab.sim.text import WIDTH
 
 _WORK = "Workload"
 _NODES = "Nodes and reports"
@@ -300,8 +304,8 @@ def simulate(
         ("measure-after", measure_after, lambda text: {"measure_after": options.seconds_or_end(text)}),
         ("accounting", accounting, lambda text: {"accounting": options.modes(text)}),
     ]
-    for name, text, parse in parsers:
-        changes |= _parsed(name, text, parse) or {}
+    for name, given, parse in parsers:
+        changes |= _parsed(name, given, parse) or {}
     if not _is_given(call, "accounting"):
         del changes["accounting"]  # Without --accounting, the scenario decides which accounting modes are compared.
     changes |= {"seed": seed, "repeat": repeat}
@@ -346,8 +350,6 @@ def _is_given(call: typer.Context, name: str) -> bool:
 
 def _check_replay_options(call: typer.Context, scenario: ScenarioName) -> None:
     """Reject the options of a replay in other scenarios, and those that a replay would ignore."""
-    from sandberth.lab.sim import cpu, memory  # noqa: PLC0415
-
     shared = {ScenarioName.MEMORY: memory.SHARED_SETTINGS, ScenarioName.CPU: cpu.SHARED_SETTINGS}
     for name in call.params:
         owners = [owner for owner, names in _REPLAY_OPTIONS.items() if name in names]
@@ -361,38 +363,32 @@ def _check_replay_options(call: typer.Context, scenario: ScenarioName) -> None:
 
 
 def _replay_memory(changes: dict[str, Any], memory_changes: dict[str, Any], output: TableOrJson) -> None:
-    from sandberth.lab.sim import text  # noqa: PLC0415
-    from sandberth.lab.sim.memory import MemorySettings, parameters_as_json, replay_all  # noqa: PLC0415
-    from sandberth.lab.sim.progress import progress_bar  # noqa: PLC0415
-    from sandberth.lab.sim.scenarios import SCENARIOS  # noqa: PLC0415
-
     settings = replace(SCENARIOS[ScenarioName.MEMORY], **changes)
-    memory = MemorySettings(**memory_changes)
-    if any(size.reserved_bytes > memory.node_bytes for size in memory.sizes):
+    replay = memory.MemorySettings(**memory_changes)
+    if any(size.reserved_bytes > replay.node_bytes for size in replay.sizes):
         raise typer.BadParameter("reserves more than a node has; raise --node-memory", param_hint="'--memory'")
     with interruptible(), progress_bar(ScenarioName.MEMORY) as progress:
-        replays = replay_all(settings, memory, progress)
+        replays = memory.replay_all(settings, replay, progress)
     if output is TableOrJson.JSON:
-        results = {"parameters": parameters_as_json(settings, memory), "runs": settings.repeat, "replays": replays}
+        results = {
+            "parameters": memory.parameters_as_json(settings, replay),
+            "runs": settings.repeat,
+            "replays": replays,
+        }
         typer.echo(json.dumps(results, indent=2))
     else:
         _print_table(text.memory_table(replays), text.MEMORY_LEGEND)
 
 
 def _replay_cpu(changes: dict[str, Any], cpu_changes: dict[str, Any], output: TableOrJson) -> None:
-    from sandberth.lab.sim import text  # noqa: PLC0415
-    from sandberth.lab.sim.cpu import CpuSettings, parameters_as_json, replay_all  # noqa: PLC0415
-    from sandberth.lab.sim.progress import progress_bar  # noqa: PLC0415
-    from sandberth.lab.sim.scenarios import SCENARIOS  # noqa: PLC0415
-
     settings = replace(SCENARIOS[ScenarioName.CPU], **changes)
-    cpu = CpuSettings(**cpu_changes)
+    replay = cpu.CpuSettings(**cpu_changes)
     if settings.overcommit < 100:  # A build might fit on no node, and the run would never end.
         raise typer.BadParameter("must be at least 100 in the scenario cpu", param_hint="'--overcommit'")
     with interruptible(), progress_bar(ScenarioName.CPU) as progress:
-        replays = replay_all(settings, cpu, progress)
+        replays = cpu.replay_all(settings, replay, progress)
     if output is TableOrJson.JSON:
-        results = {"parameters": parameters_as_json(settings, cpu), "runs": settings.repeat, "replays": replays}
+        results = {"parameters": cpu.parameters_as_json(settings, replay), "runs": settings.repeat, "replays": replays}
         typer.echo(json.dumps(results, indent=2))
     else:
         _print_table(text.cpu_table(replays), text.CPU_LEGEND)
@@ -401,10 +397,6 @@ def _replay_cpu(changes: dict[str, Any], cpu_changes: dict[str, Any], output: Ta
 def _simulate(
     scenario: str, changes: dict[str, Any], workers: int | None, output: TableOrJson, plot: Path | None
 ) -> None:
-
-    from sandberth.lab.sim.progress import progress_bar  # noqa: PLC0415
-    from sandberth.lab.sim.runs import as_json, run_all  # noqa: PLC0415
-    from sandberth.lab.sim.scenarios import SCENARIOS  # noqa: PLC0415
 
     settings = replace(SCENARIOS[scenario], **changes)
     if settings.measure_after is not None and settings.measure_after > settings.duration:
@@ -427,8 +419,6 @@ def _simulate(
     else:
         _print(results)
     if plot is not None:
-        from sandberth.lab.sim.plot import save_plot  # noqa: PLC0415
-
         try:
             save_plot(settings, outcomes, plot)
         except OSError as error:
@@ -437,8 +427,6 @@ def _simulate(
 
 
 def _print(results: dict[str, Any]) -> None:
-    from sandberth.lab.sim import text  # noqa: PLC0415
-
     tables = [(text.table(results["results"], results["runs"]), text.LEGEND)]
     if "pool" in results["parameters"]:
         tables.append((text.pool_table(results["results"]), text.POOL_LEGEND))
@@ -453,16 +441,12 @@ def _print(results: dict[str, Any]) -> None:
         _print_table(table, legend)
 
 
-def _print_table(table: "Table", legend: str) -> None:
-    from rich.console import Console  # noqa: PLC0415
-
-    from sandberth.lab.sim.text import WIDTH  # noqa: PLC0415
-
+def _print_table(table: Table, legend: str) -> None:
     Console(highlight=False, width=WIDTH).print(table)
     typer.echo(f"\n{legend}")
 
 
-def _check_images(settings: "SimulationSettings", changes: dict[str, Any]) -> None:
+def _check_images(settings: SimulationSettings, changes: dict[str, Any]) -> None:
     """Reject image options without images, and settings that the simulator cannot combine with images."""
     if settings.images:
         conflicts = {

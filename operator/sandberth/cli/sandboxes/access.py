@@ -2,7 +2,8 @@
 
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
+lazy import asyncio
 
 import typer
 
@@ -13,14 +14,14 @@ from sandberth.cli.sandboxes.arguments import ports_of, remote_of, variables_of
 from sandberth.cli.sandboxes.connected import Container, Name, with_client
 from sandberth.cli.sandboxes.program import Env, Stdin, Tty, usable_tty, workdir_of
 from sandberth.core.errors import SandberthError
-
-if TYPE_CHECKING:
-    from sandberth.client import AsyncClient
+lazy from sandberth.cli.sandboxes.shell.programs import run_command
+lazy from sandberth.cli.sandboxes.shell.refusals import log_refusals, refusals_of
+lazy from sandberth.cli.sandboxes.shell.streams import write_all
+lazy from sandberth.client import AsyncClient
+lazy from sandberth.client.commands.arguments import user_of
 
 
 def _user_of(text: str) -> str:
-    from sandberth.client.commands.arguments import user_of  # noqa: PLC0415 - Import late to keep --help fast.
-
     return user_of(text)
 
 
@@ -56,13 +57,10 @@ def exec_command(
 
     Example: sandberth exec -it box -- sh
     """
-    from sandberth.cli.sandboxes.shell.programs import run_command  # noqa: PLC0415 - Import late to keep --help fast.
-    from sandberth.cli.sandboxes.shell.refusals import log_refusals, refusals_of  # noqa: PLC0415
-
     variables = variables_of(env or (), os.environ)
     tty = usable_tty(stdin=stdin, tty=tty)
 
-    async def action(client: "AsyncClient") -> int:
+    async def action(client: AsyncClient) -> int:
         sandbox = await client.get(name)
         earlier = refusals_of(sandbox)
         code = await run_command(
@@ -100,12 +98,10 @@ def show_logs(
 
     Example: sandberth logs box --follow --tail 10
     """
-    from sandberth.cli.sandboxes.shell.streams import write_all  # noqa: PLC0415
-
     lines = None if tail < 0 else tail
     seconds = _since_seconds(since) if since else None
 
-    async def action(client: "AsyncClient") -> None:
+    async def action(client: AsyncClient) -> None:
         sandbox = await client.get(name)
         await write_all(
             sandbox.log_bytes(
@@ -144,7 +140,7 @@ def copy_files(
     if "-" in {source, destination}:
         raise typer.BadParameter("- is not supported; pipe an archive through `sandberth exec -i NAME -- tar`")
 
-    async def action(client: "AsyncClient") -> None:
+    async def action(client: AsyncClient) -> None:
         files = (await client.get(remote.name)).files
         files = files.in_container(container) if container else files
         if to_remote:
@@ -170,11 +166,9 @@ def forward_ports(
 
     Example: sandberth port-forward box 9000:8080
     """
-    import asyncio  # noqa: PLC0415
-
     pairs = [ports_of(text) for text in ports]
 
-    async def action(client: "AsyncClient") -> None:
+    async def action(client: AsyncClient) -> None:
         sandbox = await client.get(name)
         for local, remote in pairs:
             typer.echo(f"Forwarding from {await sandbox.port(remote, local_port=local, host=address)} -> {remote}")

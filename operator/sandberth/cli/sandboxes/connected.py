@@ -4,7 +4,8 @@ import logging
 import signal
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
+lazy import asyncio
 
 import typer
 
@@ -13,9 +14,10 @@ from sandberth.cli.common.durations import duration_seconds
 from sandberth.cli.common.question import hints
 from sandberth.cli.sandboxes.listing import name_of
 from sandberth.core.wording import one_line
-
-if TYPE_CHECKING:
-    from sandberth.client import AsyncClient
+lazy from sandberth.client import AsyncClient
+lazy from sandberth.kube import eventloop
+lazy from sandberth.kube.api.kubeconfig import cluster_access
+lazy from sandberth.kube.interrupts import endings
 
 Name = Annotated[
     str,
@@ -36,7 +38,7 @@ def with_client(
     kubeconfig: Path | None,
     context: str | None,
     namespace: str | None,
-    action: Callable[["AsyncClient"], Awaitable[int | None]],
+    action: Callable[[AsyncClient], Awaitable[int | None]],
     *,
     quiet: bool = False,
 ) -> None:
@@ -44,13 +46,6 @@ def with_client(
 
     A second Ctrl-C, at least one second after the first, exits without waiting for the cleanup.
     """
-    import asyncio  # noqa: PLC0415 - Import late to keep --help fast.
-
-    from sandberth.client import AsyncClient  # noqa: PLC0415
-    from sandberth.kube import eventloop  # noqa: PLC0415
-    from sandberth.kube.api.kubeconfig import cluster_access  # noqa: PLC0415
-    from sandberth.kube.interrupts import endings  # noqa: PLC0415
-
     access = cluster_access(kubeconfig, context=context)
     handler = logging.StreamHandler()
     handler.setFormatter(_Note())
@@ -59,7 +54,7 @@ def with_client(
     logging.getLogger("sandberth.client.longwaits").setLevel(logging.ERROR)  # `wait_for_start` says it sooner.
     received: list[int] = []
 
-    def interrupt(number: int, task: "asyncio.Future[int | None]") -> None:
+    def interrupt(number: int, task: asyncio.Future[int | None]) -> None:
         # Handle only the first signal, because the `timeout` program and a closing terminal each signal twice.
         if not received:
             received.append(number)

@@ -1,7 +1,8 @@
 """The commands `sandberth suspend`, `sandberth resume` and `sandberth delete`."""
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
+lazy import asyncio
 
 import typer
 
@@ -10,9 +11,8 @@ from sandberth.cli.common.question import Context, Kubeconfig, Namespace
 from sandberth.cli.sandboxes.connected import Timeout, with_client
 from sandberth.cli.sandboxes.listing import QUALIFIED, name_of
 from sandberth.core.wording import one_line
-
-if TYPE_CHECKING:
-    from sandberth.client import AsyncClient, AsyncSandbox
+lazy from sandberth.cli.sandboxes.shell.waiting import wait_for_start
+lazy from sandberth.client import AsyncClient, AsyncSandbox, SandboxError, SandboxFailed
 
 Names = Annotated[list[str], typer.Argument(metavar="NAME", help="The Sandboxes: NAME or sandbox/NAME.")]
 
@@ -32,7 +32,7 @@ def suspend_sandboxes(
     Example: sandberth suspend box
     """
 
-    async def suspend(sandbox: "AsyncSandbox") -> None:
+    async def suspend(sandbox: AsyncSandbox) -> None:
         await sandbox.suspend(timeout=duration_seconds(timeout))
 
     with_client(kubeconfig, context, namespace, lambda client: _change_all(client, sandboxes, suspend, "suspended"))
@@ -50,10 +50,8 @@ def resume_sandboxes(
 
     Example: sandberth resume box
     """
-    from sandberth.cli.sandboxes.shell.waiting import wait_for_start  # noqa: PLC0415 - Import late to keep --help fast.
-    from sandberth.client import SandboxFailed  # noqa: PLC0415
 
-    async def resume(sandbox: "AsyncSandbox") -> None:
+    async def resume(sandbox: AsyncSandbox) -> None:
         ended = await wait_for_start(await sandbox.resume(until=None), duration_seconds(timeout))
         if ended and ended.code:
             raise SandboxFailed(
@@ -79,12 +77,9 @@ def delete_sandboxes(
 
 
 async def _change_all(
-    client: "AsyncClient", words: list[str], change: Callable[["AsyncSandbox"], Awaitable[object]], done: str
+    client: AsyncClient, words: list[str], change: Callable[[AsyncSandbox], Awaitable[object]], done: str
 ) -> int:
     """Apply `change` to all named Sandboxes concurrently and return the exit code. One failure does not stop others."""
-    import asyncio  # noqa: PLC0415
-
-    from sandberth.client import SandboxError  # noqa: PLC0415
 
     async def change_one(name: str) -> int:
         try:

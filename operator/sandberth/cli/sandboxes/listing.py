@@ -13,6 +13,9 @@ from sandberth.cli.doctor.checks.installation import condition_of
 from sandberth.kube import names
 from sandberth.kube.names import ENDING_PHASES, Phase, SandboxCondition
 from sandberth.kube.newfields import MEMORY_LIMIT
+lazy from sandberth.kube.api.client import Client
+lazy from sandberth.kube.api.listing import list_objects
+lazy from sandberth.kube.api.paths import sandbox_path
 
 QUALIFIED = f"sandbox.{names.GROUP}/"  # The prefix of names in `-o name` output, as in kubectl.
 _KINDS = {"sandbox", "sandboxes", f"sandbox.{names.GROUP}", f"sandboxes.{names.GROUP}"}
@@ -61,9 +64,6 @@ def list_sandboxes(
 
     Example: sandberth list --all-namespaces --phase Pending --output wide
     """
-    from sandberth.kube.api.client import Client  # noqa: PLC0415
-    from sandberth.kube.api.listing import list_objects  # noqa: PLC0415
-    from sandberth.kube.api.paths import sandbox_path  # noqa: PLC0415
 
     async def question(client: Client) -> tuple[str, list[dict[str, Any]]]:
         where = "" if all_namespaces else namespace or client.access.namespace

@@ -2,7 +2,8 @@
 
 import logging
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
+lazy import asyncio
 
 import typer
 
@@ -13,9 +14,11 @@ from sandberth.cli.sandboxes.goals import Goal, verdict
 from sandberth.cli.sandboxes.listing import QUALIFIED, name_of, state_text
 from sandberth.core.wording import printable
 from sandberth.kube.names import Phase
-
-if TYPE_CHECKING:
-    from sandberth.kube.api.client import Client
+lazy from sandberth.kube.api.client import Client, decoded
+lazy from sandberth.kube.api.informer import Informer
+lazy from sandberth.kube.api.listing import list_objects
+lazy from sandberth.kube.api.paths import sandbox_path
+lazy from sandberth.kube.api.store import Store, mapping_key
 
 _SHOWN = 3
 
@@ -69,16 +72,8 @@ class _Waiting:
                 self.left.remove(name)
 
 
-async def _wait(client: "Client", namespace: str | None, wanted: list[str], goal: Goal, seconds: float) -> None:
+async def _wait(client: Client, namespace: str | None, wanted: list[str], goal: Goal, seconds: float) -> None:
     """Wait until all named Sandboxes reach the goal. Raises NoAnswer on timeout or if one never can."""
-    import asyncio  # noqa: PLC0415
-
-    from sandberth.kube.api.client import decoded  # noqa: PLC0415
-    from sandberth.kube.api.informer import Informer  # noqa: PLC0415
-    from sandberth.kube.api.listing import list_objects  # noqa: PLC0415
-    from sandberth.kube.api.paths import sandbox_path  # noqa: PLC0415
-    from sandberth.kube.api.store import Store, mapping_key  # noqa: PLC0415
-
     path = sandbox_path(namespace or client.access.namespace)
     params = {"fieldSelector": f"metadata.name={wanted[0]}"} if len(wanted) == 1 else {}
     # List the Sandboxes directly first, so that a missing permission is reported. The informer would retry for ever.

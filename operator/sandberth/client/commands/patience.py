@@ -12,13 +12,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from http import HTTPStatus
 from itertools import count
-from typing import TypeVar
 
 from sandberth.client.outages import Outages
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.retries import client_pause
-
-T = TypeVar("T")
 
 _CHECK_SECONDS = 1.0
 # Even if the wait before its start has used up all the time, a command gets its whole timeout, and can then be killed.
@@ -88,7 +85,7 @@ class Patience:
             return Deadline()
         return Deadline(max(timeout_seconds, 0.0) + max(self.seconds_left, _MIN_SECONDS_AFTER_TIMEOUT))
 
-    async def retry(self, read: Callable[[], Awaitable[T]]) -> T:
+    async def retry[T](self, read: Callable[[], Awaitable[T]]) -> T:
         """Repeat a read, or an idempotent write, until the API server serves it, or the time is up."""
         failures = count(1)
         async with self.limit():

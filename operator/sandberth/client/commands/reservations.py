@@ -38,5 +38,5 @@ def _requests_its_limit(container_or_pod: Mapping[str, Any], resource: str) -> b
         if limit is None:  # Without a limit, only its node can have killed it for memory.
             return resource == "cpu" and request is not None
         return amount(request or 0) >= amount(limit)
-    except (AttributeError, QuantityError):
+    except AttributeError, QuantityError:
         return False  # The cluster will reject these resources, and name the field.

@@ -63,7 +63,7 @@ class AsyncFiles:
         self._name = name
         self._container = container
 
-    def in_container(self, container: str) -> "AsyncFiles":
+    def in_container(self, container: str) -> AsyncFiles:
         """Return an object that accesses the files of another container of the Sandbox."""
         return AsyncFiles(self._executor, self._name, container)
 

@@ -73,7 +73,7 @@ async def confirmed_stream(
     *,
     idle_seconds: float | None = None,
     opened: Callable[[], None] = lambda: None,
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the bytes of one log stream, unless `confirm` raises because it may come from another Pod."""
     checks: list[asyncio.Task[None]] = []  # `start_check` adds the check when the stream opens, before any chunk.
 
@@ -134,7 +134,7 @@ class FollowedLog:
         if "sinceSeconds" in params:
             self._since_at = time.monotonic() - int(params["sinceSeconds"])
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         """Yield the log's bytes. Raises LogLost, Unreachable after `retry_seconds` of failures, and ApiError."""
         worked_at = time.monotonic()
         failures = 0
@@ -171,7 +171,7 @@ class FollowedLog:
         text = self._position.node_error or "the node ends the stream although the container has not ended"
         return ConnectionError(text)
 
-    async def _stream(self, attempt: _Attempt) -> AsyncGenerator[bytes, None]:
+    async def _stream(self, attempt: _Attempt) -> AsyncGenerator[bytes]:
         """Yield the new bytes of one stream, and record the result in `attempt`. Raise errors that would recur."""
         gaps_before = self._position.gaps
         silent_since = math.inf  # The silence counts only once the stream has opened.
@@ -247,7 +247,7 @@ class FollowedLog:
         """
         try:
             line = await self._last_line(start_params={})
-        except (ApiError, Unreachable):
+        except ApiError, Unreachable:
             return False  # The next log stream will meet the same error and handle it.
         return self._position.ends_with(line)
 

@@ -66,7 +66,7 @@ class Logs:
         await self._locator.confirm(pod)
         return content.decode("utf-8", "replace")
 
-    async def follow(self) -> AsyncGenerator[str, None]:
+    async def follow(self) -> AsyncGenerator[str]:
         """Yield log lines without newlines until the container ends. A broken stream is resumed."""
         unfinished = bytearray()
         async with aclosing(self.chunks(follow=True)) as chunks:
@@ -80,8 +80,8 @@ class Logs:
         if unfinished:
             yield unfinished.decode("utf-8", "replace")
 
-    async def chunks(self, *, follow: bool) -> AsyncGenerator[bytes, None]:
-        async def start(pod: LocatedPod) -> tuple[bytes, AsyncGenerator[bytes, None]]:
+    async def chunks(self, *, follow: bool) -> AsyncGenerator[bytes]:
+        async def start(pod: LocatedPod) -> tuple[bytes, AsyncGenerator[bytes]]:
             chunks = self._chunks(pod, follow=follow)
             # The log is not requested until its first chunk is read. Read that chunk here, so that `with_pod` can retry
             # if the Pod is missing.
@@ -95,7 +95,7 @@ class Logs:
             async for chunk in rest:
                 yield chunk
 
-    async def _chunks(self, pod: LocatedPod, *, follow: bool) -> AsyncGenerator[bytes, None]:
+    async def _chunks(self, pod: LocatedPod, *, follow: bool) -> AsyncGenerator[bytes]:
         try:
             chunks = await self._open(pod, follow=follow)
             async with aclosing(chunks):
@@ -111,7 +111,7 @@ class Logs:
             translated = self._requests.translate_error(error, "get", "pods/log", self._namespace, self._name)
             raise translate_pod_error(translated, self._namespace, self._name) from error
 
-    async def _open(self, pod: LocatedPod, *, follow: bool) -> AsyncGenerator[bytes, None]:
+    async def _open(self, pod: LocatedPod, *, follow: bool) -> AsyncGenerator[bytes]:
         connection = await self._requests.connection()
         path = f"{pod.path}/log"
         confirm = partial(self._locator.confirm, pod)

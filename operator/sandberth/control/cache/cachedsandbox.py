@@ -169,7 +169,7 @@ def running_seconds(cached: CachedSandbox, wall_s: float) -> float | None:
     try:
         body = msgspec.json.decode(cached.content)
         started_at = datetime.fromisoformat(body["status"]["startedAt"])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None
     return max(0.0, wall_s - started_at.timestamp())
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from types import MappingProxyType
 from typing import Annotated, Any
 
 import msgspec
@@ -69,7 +68,7 @@ def decode_request(content: bytes) -> ExtenderRequest:
     return ExtenderRequest(pod, spec, unique_names)
 
 
-def encode_scores(node_names: Iterable[str], scores: Mapping[str, int] = MappingProxyType({})) -> bytes:
+def encode_scores(node_names: Iterable[str], scores: Mapping[str, int] = frozendict()) -> bytes:
     """Return the response to `prioritize`. A node without a score gets 0."""
     return msgspec.json.encode([{"Host": name, "Score": scores.get(name, 0)} for name in node_names])
 

@@ -2,12 +2,9 @@
 
 from collections import deque
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
 
 
-class RoundRobinQueue(Generic[K]):
+class RoundRobinQueue[K: Hashable]:
     """Queues keys so that one tenant's backlog does not delay the others."""
 
     def __init__(self) -> None:

@@ -11,13 +11,11 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import isfinite
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from sandberth.control.queue.limiter import SLOW_SECONDS, Limiter
 from sandberth.control.queue.roundrobin import RoundRobinQueue
 from sandberth.kube.api.retries import backoff_seconds
-
-K = TypeVar("K", bound=Hashable)
 
 LOG = logging.getLogger(__name__)
 _FIRST_BACKOFF_SECONDS = 0.2
@@ -25,7 +23,7 @@ _MAX_BACKOFF_SECONDS = 30.0
 
 
 @dataclass(slots=True)
-class _Lane(Generic[K]):
+class _Lane[K: Hashable]:
     keys: RoundRobinQueue[K] = field(default_factory=RoundRobinQueue)
     # Set when a key is queued or done, and when the queue is closed.
     changed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -42,7 +40,7 @@ class _DelayedAdd(NamedTuple):
     handle: asyncio.TimerHandle
 
 
-class WorkQueue(Generic[K]):
+class WorkQueue[K: Hashable]:
     """Holds keys to process now or after a delay on the event loop's clock.
 
     `classify` returns a key's lane and tenant when it is added. The default is one lane, "". Adding a queued key again

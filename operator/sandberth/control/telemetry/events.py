@@ -170,7 +170,7 @@ class Events:
         if len(self._pending) > _MAX_PENDING:
             self._pending.popitem(last=False)
 
-    async def post(self, api: "Api", metrics: Metrics, now_s: float) -> None:
+    async def post(self, api: Api, metrics: Metrics, now_s: float) -> None:
         """Send the pending Events. An Event that cannot be sent is logged and dropped."""
         pending = list(self._pending.items())
         self._pending.clear()
@@ -195,7 +195,7 @@ class Events:
                 LOG.warning("The Event %s of %s could not be sent: %s", event.reason, about, redact_error(error))
             metrics.events.labels(event.reason, outcome).inc()
 
-    async def _send(self, api: "Api", event: _Event, *, is_new: bool) -> None:
+    async def _send(self, api: Api, event: _Event, *, is_new: bool) -> None:
         now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
         if not is_new:
             was_updated = await _update_stored(api, event, now)
@@ -214,7 +214,7 @@ class Events:
                 event.count += stored.get("count", 0)
 
 
-async def _update_stored(api: "Api", event: _Event, now: str) -> bool:
+async def _update_stored(api: Api, event: _Event, now: str) -> bool:
     """Update an Event that was sent before. Return False if it has expired, and so must be created again."""
     try:
         await api.patch_event(event.about.namespace, event.name, event.patch(now))

@@ -12,9 +12,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from math import inf
-from typing import NamedTuple, TypeVar
-
-V = TypeVar("V")
+from typing import NamedTuple
 
 FAILURE_THRESHOLD = 2  # A node is failing once this many Pods have failed to start on it.
 _NAMESPACE_THRESHOLD = 2  # A node is closed to all namespaces once the Pods of this many have failed to start on it.
@@ -214,7 +212,7 @@ class StartHistory:
             self._changed.add(health.node_uid)
 
 
-def _remember(recent: OrderedDict[int, V], workload: int, value: V) -> None:
+def _remember[V](recent: OrderedDict[int, V], workload: int, value: V) -> None:
     recent[workload] = value
     recent.move_to_end(workload)
     if len(recent) > _MAX_WORKLOADS:

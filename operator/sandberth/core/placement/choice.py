@@ -1,7 +1,6 @@
 """Records which node a decision has chosen, and why."""
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import NamedTuple
 
 from sandberth.core.nodes.constraints import Rejection
@@ -29,7 +28,7 @@ class NodeChoice(NamedTuple):
     candidates: tuple[ScoredNode, ...] = ()  # Up to ten of the compared nodes, the chosen one first.
     compared: int = 0
     # How many of the checked nodes were not eligible, by reason. If none was chosen, all were checked.
-    rejected: Mapping[Rejection, int] = MappingProxyType({})
+    rejected: Mapping[Rejection, int] = frozendict()
     fallback: bool = False
     preferred: bool | None = None  # Whether the Sandbox got its preferred node, if it has one.
     preferred_rejection: Rejection | None = None

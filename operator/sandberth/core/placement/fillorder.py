@@ -11,9 +11,7 @@ from bisect import bisect_left
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import accumulate
 from operator import truediv
-from typing import Generic, NamedTuple, TypeVar
-
-N = TypeVar("N")
+from typing import NamedTuple
 
 # Building an order takes time in proportion to its nodes, so a large cluster uses each one for longer.
 # An outdated order cannot overfill a node, because each is still checked.
@@ -30,7 +28,7 @@ class Load(NamedTuple):
     memory: float
     pods: float
 
-    def plus(self, size: "Load", count: int = 1) -> "Load":
+    def plus(self, size: Load, count: int = 1) -> Load:
         return Load(
             self.nominal_cpu + count * size.nominal_cpu,
             self.requested_cpu + count * size.requested_cpu,
@@ -39,7 +37,7 @@ class Load(NamedTuple):
         )
 
 
-class FillOrder(Generic[N]):
+class FillOrder[N]:
     """Tells how many of `nodes`, from the first, it takes to hold `load`. `rooms` has an entry for each of them.
 
     `unit` is the mix of CPU, memory and Pods that is expected to fill a node. Rooms and load are both divided by it, so
@@ -87,4 +85,4 @@ class FillOrder(Generic[N]):
 
     def _in_units(self, load: Load) -> Iterator[float]:
         """Divide each of a load's four amounts by that of the unit."""
-        return map(truediv, load, self._unit)
+        return map(truediv, load, self._unit, strict=True)

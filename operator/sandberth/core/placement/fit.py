@@ -52,7 +52,7 @@ class Requirements:
     def scored_cpu(self) -> int:
         return max(self.nominal.cpu_millicores, MIN_SCORED_CPU)
 
-    def for_one_decision(self) -> "Requirements":
+    def for_one_decision(self) -> Requirements:
         """Return a copy for checking a plain Pod on many nodes. It must not be used after any node has changed."""
         return replace(self, without_similar_pods={})
 

@@ -30,5 +30,5 @@ class Parameters:
     def has_ceiling(self, resource: Resource) -> bool:
         return self.ceiling_percent(resource) > 0
 
-    def without_ceilings(self) -> "Parameters":
+    def without_ceilings(self) -> Parameters:
         return replace(self, memory_ceiling_percent=0, cpu_ceiling_percent=0)

@@ -7,7 +7,6 @@ A total can show a new plain Pod before its own sample does. That Pod then count
 """
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import NamedTuple
 
 from sandberth.core.accounting.account import Account
@@ -20,7 +19,7 @@ from sandberth.core.usage.shares import shares_of_plain_pods, shares_of_sandboxe
 class Breakdown(NamedTuple):
     total: int = 0  # Without the CPU that `_cpu_outside_allocatable` takes off.
     background: int = 0
-    samples: Mapping[str, int] = MappingProxyType({})  # The usage of each Pod, by the key of its allocation.
+    samples: Mapping[str, int] = frozendict()  # The usage of each Pod, by the key of its allocation.
     inflation: float = 1.0  # Above 1 if the reported samples added up to more than the total, by this factor.
     # What the background and the warm Pods use. A Sandbox without a first sample hides in the background, so this is a
     # guess within `_range_beside_sandboxes`.

@@ -1,7 +1,6 @@
 """Applies the variables that fit all samples to a cluster's nodes. What a Sandbox manifest sets itself wins."""
 
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
 from sandberth.client import SandboxFields
 from sandberth.core.quantity import format_bytes
@@ -9,8 +8,6 @@ from sandberth.frameworks.evaluations.framework import Framework
 from sandberth.frameworks.evaluations.plan import ConfigError
 from sandberth.frameworks.evaluations.section import size_bytes
 from sandberth.kube.shorthand import parse_labels, parse_tolerations
-
-T = TypeVar("T")
 
 
 def apply_node_variables(framework: Framework, fields: SandboxFields, variables: Mapping[str, str]) -> None:
@@ -29,7 +26,7 @@ def apply_node_variables(framework: Framework, fields: SandboxFields, variables:
             resources["limits"] = {"ephemeral-storage": format_bytes(disk_bytes), **(resources.get("limits") or {})}
 
 
-def _parsed(parse: Callable[[str], T], name: str, variables: Mapping[str, str]) -> T:
+def _parsed[T](parse: Callable[[str], T], name: str, variables: Mapping[str, str]) -> T:
     try:
         return parse(variables.get(name, ""))
     except ValueError as error:

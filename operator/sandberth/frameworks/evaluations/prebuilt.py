@@ -29,7 +29,7 @@ class PrebuiltImages:
                 try:
                     async with self._slots, asyncio.timeout(_ANSWER_SECONDS):
                         self._results[name] = await _look_up(name)
-                except (BuildError, OSError, TimeoutError, ValueError):
+                except BuildError, OSError, TimeoutError, ValueError:
                     self._results[name] = None
         return self._results[name]
 

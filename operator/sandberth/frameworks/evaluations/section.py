@@ -128,7 +128,7 @@ class Section:
         self._known.append(key)
         return self._unread.pop(key, None)
 
-    def section(self, key: str) -> "Section":
+    def section(self, key: str) -> Section:
         return Section(self.take(key), self.path(key), self.source)
 
     def as_text(self, key: str, value: Any) -> str:
@@ -149,14 +149,14 @@ class Section:
         value = self.text_or_list(key)
         return [value] if isinstance(value, str) else value or []
 
-    def entries(self, key: str, short: str) -> Iterator["Section"]:
+    def entries(self, key: str, short: str) -> Iterator[Section]:
         """Yield the maps of a list. An entry in the short form, a text, becomes a map with the key `short`."""
         value = self.take(key) or []
         for index, entry in enumerate(value if isinstance(value, list) else [value]):
             content = entry if isinstance(entry, Mapping) else {short: entry}
             yield Section(content, self.path(f"{key}[{index}]"), self.source)
 
-    def named(self, key: str) -> dict[str, "Section"]:
+    def named(self, key: str) -> dict[str, Section]:
         """Return the maps of a map by name. In the short form, a list of names, they are empty."""
         value = self.take(key) or {}
         if isinstance(value, list):

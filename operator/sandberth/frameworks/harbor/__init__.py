@@ -6,9 +6,7 @@
 from importlib.util import find_spec
 
 if find_spec("harbor") is None:
-    raise ModuleNotFoundError(
-        "Harbor is not installed. It needs Python 3.12 or later; with that, run pip install '.[harbor]'", name="harbor"
-    )
+    raise ModuleNotFoundError("Harbor is not installed. Run pip install '.[harbor]'", name="harbor")
 
 try:
     from sandberth.frameworks.harbor.environment import SandberthEnvironment

@@ -13,7 +13,7 @@ def is_quiet(trial_folder: Path) -> bool:
     """Return whether a trial's job has --quiet. Harbor tells that to no environment, but saves it with the job."""
     try:
         return json.loads((trial_folder.parent / "config.json").read_text()).get("quiet") is True
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return False  # A trainer runs trials without a job.
 
 

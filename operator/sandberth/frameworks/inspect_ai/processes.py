@@ -13,6 +13,8 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
 
+lazy import psutil
+
 _PROC = Path("/proc")
 _LABEL = re.compile(r"([0-9a-f]+)\.([1-9][0-9]{0,8})\.([0-9]+)")
 
@@ -76,8 +78,6 @@ def _linux_process_table() -> str:
 
 def _exists(pid: int) -> bool:
     if sys.platform == "win32":  # There, signal 0 is Ctrl-C.
-        import psutil  # noqa: PLC0415 - Inspect depends on it.
-
         return bool(psutil.pid_exists(pid))
     try:
         os.kill(pid, 0)

@@ -12,7 +12,6 @@ from contextlib import aclosing, suppress
 from functools import partial
 from math import inf
 from random import Random
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -23,8 +22,6 @@ from sandberth.kube.api.listing import PAGE_SIZE, PAGE_TIMEOUT_SECONDS, Page, de
 from sandberth.kube.api.restores import RestoreCheck, WentBack, check_version, read_despite_lag
 from sandberth.kube.api.retries import API_SERVER_STARTUP_SECONDS, retry_after_seconds, watch_pause
 from sandberth.kube.api.store import Key, Store
-
-T = TypeVar("T")
 
 LOG = logging.getLogger(__name__)
 _MAX_RETRY_AFTER_SECONDS = 30.0
@@ -64,7 +61,7 @@ class BrokenStream(SandberthError):  # noqa: N818 - The name describes the event
     """A watch sent an error or unreadable data. Changes may be missing, so a relist is needed."""
 
 
-class Informer(Generic[T]):
+class Informer[T]:
     """Lists and watches one collection, and keeps its objects in a store.
 
     The counters only grow. `decode` converts one object's JSON for the store. An object that fails to decode is counted
@@ -309,7 +306,7 @@ class Informer(Generic[T]):
         check_version(self.path, version, known=passed)
         return version
 
-    def _open_watch(self, position: str, *, timeout_seconds: int) -> AsyncGenerator[bytes, None]:
+    def _open_watch(self, position: str, *, timeout_seconds: int) -> AsyncGenerator[bytes]:
         params: dict[str, str | int] = {
             **self._params,
             "resourceVersion": position,

@@ -111,7 +111,7 @@ class MergedKubeconfig:
         self._source = ", ".join(map(str, files))
         self._documents = {file: _read(file) for file in dict.fromkeys(files)}
 
-    def read_again(self) -> "MergedKubeconfig":
+    def read_again(self) -> MergedKubeconfig:
         return MergedKubeconfig(list(self._documents))
 
     def current_context(self) -> str | None:
@@ -178,6 +178,6 @@ def _checked(value: Any, expected: Any, where: str) -> Any:
 def _is_base64(value: Any) -> bool:
     try:
         base64.b64decode(value.replace("\r", "").replace("\n", ""), validate=True)
-    except (AttributeError, ValueError):
+    except AttributeError, ValueError:
         return False
     return True

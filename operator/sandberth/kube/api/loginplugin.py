@@ -72,7 +72,7 @@ class LoginCommand:
     hint: str = ""
 
     @classmethod
-    def from_kubeconfig(cls, user: NamedEntry, cluster: NamedEntry) -> "LoginCommand":
+    def from_kubeconfig(cls, user: NamedEntry, cluster: NamedEntry) -> LoginCommand:
         """Return the command in `user.exec`. Raises LoginError for wrong or unsupported settings."""
         spec = user.get("exec")
         version = spec.get("apiVersion", "")

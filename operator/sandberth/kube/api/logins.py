@@ -2,13 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
 
 from sandberth import __version__
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.kubeconfig import ClusterAccess, Login
-
-T = TypeVar("T")
 
 COMMON_HEADERS: Mapping[str, str] = {
     "Accept-Encoding": "identity",  # Compressing large lists would cost the API server more than it saves.
@@ -31,7 +28,7 @@ class Logins:
         async with self._logging_in:
             return await asyncio.to_thread(self._access.login)
 
-    async def send(self, request: Callable[[Login], Awaitable[T]]) -> T:
+    async def send[T](self, request: Callable[[Login], Awaitable[T]]) -> T:
         """Call `request` with the current login, and after a 401 once more if there is a newer one."""
         login = await self.current()
         try:

@@ -12,12 +12,10 @@ One old response proves nothing: with kine instead of etcd, as in k3s, an API se
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.store import Key, Store
-
-T = TypeVar("T")
 
 LOG = logging.getLogger(__name__)
 _MAX_LAG_SECONDS = 3.0
@@ -37,7 +35,7 @@ def check_version(what: str, version: int, *, known: int) -> None:
         raise WentBack(f"from version {known} to {version} of {what}")
 
 
-async def read_despite_lag(read: Callable[[], Awaitable[T]]) -> T:
+async def read_despite_lag[T](read: Callable[[], Awaitable[T]]) -> T:
     """Return the result of `read`. Raises WentBack only if it does so twice, with time to catch up in between.
 
     `read` must compare with the same versions both times, or a server that always lags a little would fail again.

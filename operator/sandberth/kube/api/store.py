@@ -6,11 +6,10 @@ states are dropped. The module has no I/O and no `await`.
 
 import logging
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
-T = TypeVar("T")
 # A listener is called with the old and the new object. Its return value is ignored.
-Listener = Callable[[T | None, T | None], object]
+type Listener[T] = Callable[[T | None, T | None], object]
 
 LOG = logging.getLogger(__name__)
 # The cache remembers this many deleted objects in order to ignore late watch events about them. At 300 deletions per
@@ -36,7 +35,7 @@ def mapping_key(item: Any) -> Key:
     return Key(metadata["uid"], metadata.get("namespace") or "", metadata["name"], int(metadata["resourceVersion"]))
 
 
-class Store(Generic[T]):
+class Store[T]:
     """The newest known state of each object, keyed by UID.
 
     Listeners get (old, new) synchronously and in order: (None, new) for a new UID, (old, None) for a deletion. A

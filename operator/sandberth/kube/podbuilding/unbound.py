@@ -14,7 +14,7 @@ from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
-_NARROW_TERM = {
+_NARROW_TERM: dict[str, Any] = {
     "topologyKey": "kubernetes.io/hostname",
     "labelSelector": {"matchLabels": {names.NODE_FULL_LABEL: "true"}},
 }

@@ -132,7 +132,7 @@ def volume_terms(volume: Mapping[str, Any]) -> tuple[Term, ...] | None:
         spec = msgspec.convert(volume.get("spec"), _VolumeSpec)
         required = spec.affinity and spec.affinity.required
         return tuple(map(_Term.to_core, required.terms)) if required else None
-    except (msgspec.ValidationError, PodSpecError):
+    except msgspec.ValidationError, PodSpecError:
         return None
 
 

@@ -1,7 +1,6 @@
 """Reads a Pod's requests, limits and nominal size."""
 
 from collections.abc import Callable, Iterable, Mapping
-from types import MappingProxyType
 from typing import Any, Final
 
 import msgspec
@@ -30,7 +29,7 @@ from sandberth.kube.resources.podmodel import (
     ResourceRequirements,
 )
 
-_NOTHING: Final[Amounts] = MappingProxyType({})
+_NOTHING: Final[Amounts] = frozendict()
 _NO_RESOURCES: Final = ResourceRequirements()
 _NO_STATUS: Final = ContainerStatus()
 # A nominal-size annotation must stay below these limits. That for CPU is the same as in the Sandbox CRD.

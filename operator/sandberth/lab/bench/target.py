@@ -29,7 +29,7 @@ class Target:
     readiness: Readiness | None
     # The objects that make up the benchmark target's warm pool, such as a SandboxPool. Each is
     # created under its `name`.
-    pool: tuple["Target", ...] = ()
+    pool: tuple[Target, ...] = ()
     scheduler: str = ""  # The `schedulerName` of plain Pods, or empty for the default scheduler.
     no_requests: bool = False
 

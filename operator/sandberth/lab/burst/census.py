@@ -65,5 +65,5 @@ async def _usage(client: Client) -> Mapping[str, int] | None:
 def _millicores(amounts: Any) -> int:
     try:
         return cpu_millicores(amounts["cpu"])
-    except (QuantityError, KeyError, TypeError):
+    except QuantityError, KeyError, TypeError:
         return 0

@@ -10,6 +10,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+lazy from rattler import Channel
+lazy from rattler.networking import Client, RetryMiddleware
+lazy from rattler.package_streaming import download_and_extract
+
 from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.places import locked, programs_directory
 from sandberth.lab.cluster.progress import Progress
@@ -113,10 +117,6 @@ async def _download_all(packages: list[Package]) -> None:
 
 
 async def _download(package: Package) -> None:
-    from rattler import Channel  # noqa: PLC0415  (an optional extra)
-    from rattler.networking import Client, RetryMiddleware  # noqa: PLC0415
-    from rattler.package_streaming import download_and_extract  # noqa: PLC0415
-
     url = f"{Channel(CHANNEL).base_url}linux-64/{package.file}"
     unfinished = package.directory.with_name(f".{package.directory.name}.{os.getpid()}")
     try:

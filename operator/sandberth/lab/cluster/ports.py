@@ -76,6 +76,6 @@ def _bind_first_free(ports: Iterable[int]) -> socket.socket:
 def _ephemeral_range() -> tuple[int, int]:
     try:
         first, last = _EPHEMERAL_RANGE.read_text().split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return (32_768, 60_999)
     return (int(first), int(last))

@@ -165,7 +165,7 @@ class RunningPrograms:
         try:
             with self.api(_ANSWER_SECONDS) as api:
                 api.get(path)
-        except (ClusterApiError, ClusterUnreachableError, OSError):
+        except ClusterApiError, ClusterUnreachableError, OSError:
             # OSError is raised if the cluster's certificate files are missing.
             return False
         return True

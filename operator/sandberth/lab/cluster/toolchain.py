@@ -57,7 +57,7 @@ def _go_version(go: str) -> tuple[int, ...]:
         answer = subprocess.run(
             [go, "env", "GOVERSION"], env=go_environment(), capture_output=True, text=True, check=True, timeout=60
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ()
     # Go prints versions such as "go1.26.8" or "devel go1.27-abcdef".
     version = re.search(r"go(\d+)\.(\d+)(?:\.(\d+))?", answer.stdout)

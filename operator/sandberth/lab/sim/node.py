@@ -21,7 +21,7 @@ class SimulatedAttempt:
     number: int
     request: SandboxRequest
     owner: int  # The index of the operator replica that chose the node.
-    node: "TrueNode"
+    node: TrueNode
     node_uid: str
     pod: PodAllocation
     answer_us: int = 0

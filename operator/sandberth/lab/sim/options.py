@@ -2,13 +2,11 @@
 
 import re
 from enum import StrEnum
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.quantity import QuantityError, format_bytes, size_quantity, whole_bytes
 from sandberth.lab.sim.distributions import Distribution, parse_times
-
-E = TypeVar("E", bound=StrEnum)
 
 MAX_RUN_SECONDS = 7 * 86_400
 
@@ -105,7 +103,7 @@ def cpu_workloads(text: str) -> tuple[CpuWorkload, ...]:
     return _members(text, CpuWorkload)
 
 
-def _members(text: str, choices: type[E]) -> tuple[E, ...]:
+def _members[E: StrEnum](text: str, choices: type[E]) -> tuple[E, ...]:
     """Parse a comma-separated list of names, or "all". Duplicates are dropped."""
     if text.strip() == "all":
         return tuple(choices)

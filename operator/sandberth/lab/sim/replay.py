@@ -6,14 +6,11 @@ Sandbox runs as soon as it is placed. `memory.py` and `cpu.py` say what arrives,
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Generic, TypeVar
 
 REPORT_SECONDS = 20
 
-N = TypeVar("N")
 
-
-class Replay(ABC, Generic[N]):
+class Replay[N](ABC):
     """One run, on nodes of the type N."""
 
     def _loop(self, nodes: Sequence[N], step_seconds: int) -> None:

@@ -83,7 +83,7 @@ class SimulationSettings:
     autoscaler: bool = False  # With an autoscaler, a run begins with one node, and `nodes` is the most that it gets.
 
     @property
-    def variants(self) -> list["SimulationSettings"]:
+    def variants(self) -> list[SimulationSettings]:
         """The settings for each value of `image_locality` or `target_load` that the simulation compares."""
         if self.autoscaler and self.target_load:
             return [replace(self, target_load=0), self]

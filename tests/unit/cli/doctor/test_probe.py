@@ -28,7 +28,7 @@ class FakeCluster:
     leaks: tuple[tuple[str, str], ...] = ()
     dns_server: str = "10.96.0.10"
     dns_answers: tuple[str, ...] = ("Open", "Internet")
-    sandboxes: dict[str, "FakeSandbox"] = field(default_factory=dict)
+    sandboxes: dict[str, FakeSandbox] = field(default_factory=dict)
     contacted: set[str] = field(default_factory=set)
 
     @asynccontextmanager

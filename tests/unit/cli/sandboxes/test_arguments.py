@@ -15,7 +15,6 @@ from sandberth import FileError
 from sandberth.cli.root import app
 from sandberth.cli.sandboxes import run
 from sandberth.cli.sandboxes.arguments import copy_of, cpu_of, memory_of, ports_of, remote_of, variables_of
-from sandberth.cli.sandboxes.shell import running
 from sandberth.cli.sandboxes.shell.following import joined
 from sandberth.client.files.paths import local_path, remote_path
 from sandberth.kube.names import Network
@@ -101,7 +100,7 @@ def test_env_option_without_a_value_takes_the_value_from_the_local_environment()
 )
 def test_run_command_separates_its_own_options_from_those_of_the_container_command(monkeypatch, line, command, keep):
     seen = []
-    monkeypatch.setattr(running, "run", lambda _, options: seen.append((" ".join(options.command), options.keep)))
+    monkeypatch.setattr(run, "run", lambda _, options: seen.append((" ".join(options.command), options.keep)))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
     CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
@@ -154,7 +153,7 @@ def test_cli_prints_container_output_once_if_it_is_in_both_the_pod_log_and_the_a
 @pytest.mark.parametrize(("line", "run_as"), [("image", None), ("--run-as alwaysroot image", "AlwaysRoot")])
 def test_run_command_sets_the_sandbox_user_only_if_the_option_for_it_is_given(monkeypatch, line, run_as):
     seen = []
-    monkeypatch.setattr(running, "run", lambda _, options: seen.append(options.fields.get("run_as")))
+    monkeypatch.setattr(run, "run", lambda _, options: seen.append(options.fields.get("run_as")))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
     CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
@@ -167,7 +166,7 @@ def test_run_command_sets_the_sandbox_user_only_if_the_option_for_it_is_given(mo
 )
 def test_run_command_knows_which_option_limits_the_memory(monkeypatch, line, limit):
     seen = []
-    monkeypatch.setattr(running, "run", lambda _, options: seen.append(options.memory_limit))
+    monkeypatch.setattr(run, "run", lambda _, options: seen.append(options.memory_limit))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
     CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
@@ -180,7 +179,7 @@ def test_run_command_knows_which_option_limits_the_memory(monkeypatch, line, lim
 )
 def test_run_command_sets_a_ttl_in_whole_seconds(monkeypatch, options, seconds):
     seen = {}
-    monkeypatch.setattr(running, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
     CliRunner().invoke(app, ["run", *options.split(), "image"], catch_exceptions=False)
@@ -192,7 +191,7 @@ def test_run_command_sets_a_ttl_in_whole_seconds(monkeypatch, options, seconds):
 @pytest.mark.parametrize(("line", "wanted"), [("image", False), ("--allow-privilege-escalation image", True)])
 def test_run_command_allows_privilege_escalation_only_on_request(monkeypatch, line, wanted):
     seen = {}
-    monkeypatch.setattr(running, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
     CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
@@ -211,7 +210,7 @@ def test_run_command_allows_privilege_escalation_only_on_request(monkeypatch, li
 )
 def test_run_command_takes_runtime_and_pull_policy_as_kubectl_and_docker_spell_them(monkeypatch, line, wanted):
     seen = {}
-    monkeypatch.setattr(running, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
     CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
@@ -233,7 +232,7 @@ def test_run_command_takes_runtime_and_pull_policy_as_kubectl_and_docker_spell_t
 )
 def test_run_command_applies_an_isolation_option_or_warns_that_the_program_gets_it(monkeypatch, line, network, warns):
     seen = {}
-    monkeypatch.setattr(running, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
     result = CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
@@ -246,7 +245,7 @@ def test_run_command_applies_an_isolation_option_or_warns_that_the_program_gets_
 @pytest.mark.parametrize("network", ["", "--network hosts"])
 def test_run_command_passes_each_allowed_host_in_its_stored_spelling(monkeypatch, network):
     seen = {}
-    monkeypatch.setattr(running, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
     CliRunner().invoke(app, f"run {network} --allow-host PyPI.org. --allow-host *.b.test image", catch_exceptions=False)

@@ -28,7 +28,7 @@ def recorded_runs(monkeypatch: pytest.MonkeyPatch) -> list[DemoParameters]:
             show(outcome)
         return GOOD, ["off: no overloaded nodes"] if parameters.seed == 13 else []
 
-    monkeypatch.setattr(runner, "run_bursts", fake_demo)
+    monkeypatch.setattr("sandberth.cli.lab.demo.run_bursts", fake_demo)
     return recorded
 
 

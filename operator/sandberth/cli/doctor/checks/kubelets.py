@@ -120,7 +120,7 @@ async def _remarks_on(client: Client, node: str) -> set[_Remark] | _Unreadable:
         return _refusal(error)
     except SandberthError as error:
         return _Unreadable(str(error))
-    except (TimeoutError, KeyError):
+    except TimeoutError, KeyError:
         return _Unreadable("its kubelet did not send its configuration")
     # cgroup v1 cannot kill a whole container.
     return remarks if b"\nkubelet_cgroup_version 1\n" in metrics else remarks | {_KILLS_ALL}

@@ -91,5 +91,5 @@ def _has_our_filter(configuration: str) -> bool:
         extenders = yaml.safe_load(configuration)["extenders"]
         urls = [urlsplit(each["urlPrefix"]) for each in extenders if each.get("filterVerb")]
         return any(url.port == ScoreSettings().port and url.hostname in _LOOPBACK for url in urls)
-    except (yaml.YAMLError, KeyError, TypeError, AttributeError, ValueError):
+    except yaml.YAMLError, KeyError, TypeError, AttributeError, ValueError:
         return False  # It has no extenders, or kube-scheduler cannot start with it.

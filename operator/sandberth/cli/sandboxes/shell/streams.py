@@ -9,6 +9,8 @@ import select
 import signal
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
+lazy import termios
+lazy import tty
 
 from sandberth.client import AsyncProcess, SandberthError
 from sandberth.client.tasks import cancel
@@ -30,7 +32,7 @@ async def write(data: bytes, descriptor: int = STDOUT) -> None:
         raise SandberthError(f"cannot write the output: {error.strerror}") from error
 
 
-async def write_all(chunks: AsyncGenerator[bytes, None]) -> None:
+async def write_all(chunks: AsyncGenerator[bytes]) -> None:
     async with aclosing(chunks):
         async for chunk in chunks:
             await write(chunk)
@@ -76,9 +78,6 @@ async def _send_sizes(process: AsyncProcess) -> None:
 
 @contextmanager
 def _raw_input() -> Iterator[None]:
-    import termios  # noqa: PLC0415 - Windows lacks termios and tty, and never calls this function.
-    import tty  # noqa: PLC0415
-
     settings = termios.tcgetattr(STDIN)
     try:
         tty.setraw(STDIN, termios.TCSADRAIN)  # TCSADRAIN keeps input that the user has already typed.

@@ -228,7 +228,7 @@ class Pods:
                 return await self._give_up_node(work, pod, f"it got no volume in time: {pod.unschedulable}")
         try:
             should_leave = await self._should_leave_volume(work, pod)
-        except (ApiError, Unreachable):
+        except ApiError, Unreachable:
             should_leave = False  # The start deadline still applies, and the next poll asks again.
         if should_leave:
             return await self._give_up_node_when_due(work, pod)

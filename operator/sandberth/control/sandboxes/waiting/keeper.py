@@ -28,7 +28,7 @@ class RoomKeeper:
         waiters = [_waiter(head, backlog, now_s) for head in heads if head is not None]
         self._kept.review(waiters, self._state.flags.parameters, now_s, queued=backlog)
 
-    def begin_decision(self, ticket: Ticket, requirements: Requirements) -> "WaitersAhead":
+    def begin_decision(self, ticket: Ticket, requirements: Requirements) -> WaitersAhead:
         """Review the kept room, and return who is ahead of a Sandbox. That holds until the next `await`."""
         self.review()
         backlog = self._queue.backlog

@@ -73,7 +73,7 @@ def restore(note: Path, docker: Docker, image: str, system: Path = _SYSTEM, modu
 def _read(note: Path) -> dict[str, Any] | None:
     try:
         noted: dict[str, Any] = json.loads(note.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return noted
 

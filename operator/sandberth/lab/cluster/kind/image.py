@@ -16,16 +16,14 @@ from pathlib import Path
 
 from sandberth import __version__
 from sandberth.lab.cluster.errors import ClusterError
-from sandberth.lab.cluster.kind.debian import ensure_debian
 from sandberth.lab.cluster.kind.docker import Docker, DockerError
 from sandberth.lab.cluster.kind.pulling import pull_or_build
+from sandberth.lab.cluster.kind.pythonbase import PYTHON_VERSION, ensure_python_base
 from sandberth.lab.cluster.places import cache_directory, locked
 from sandberth.lab.cluster.progress import Progress
 
 DEFAULT_TAG = "sandberth:dev"
-OFFICIAL_BASE = "python:3.11-slim"
-_PYTHON = "3.11"  # The official Python base image and Debian 12 both provide this Python version.
-_PACKAGES = ("ca-certificates", "python3", "python3-pip")
+OFFICIAL_BASE = f"python:{PYTHON_VERSION}-slim"
 _CHECKOUT = Path(__file__).parents[5]
 # To install packages from local wheels instead of a package index, `fill_context` replaces the first of these two
 # Dockerfile snippets with the second.
@@ -79,7 +77,7 @@ def _identity(docker: Docker, image: str) -> str:
 
 def ensure_base(docker: Docker, progress: Progress) -> str:
     """Return the name of the image to build on, pulled or built now if it is missing. Raises ClusterError."""
-    return pull_or_build(docker, OFFICIAL_BASE, lambda: ensure_debian(docker, "python", _PACKAGES, progress), progress)
+    return pull_or_build(docker, OFFICIAL_BASE, lambda: ensure_python_base(docker, progress), progress)
 
 
 def _requirements() -> str:
@@ -93,7 +91,7 @@ def _requirements() -> str:
 def _ensure_wheels(progress: Progress) -> Path:
     """Return the cache folder with the image's wheels, downloading them if the pinned versions have changed."""
     requirements = _requirements()
-    key = hashlib.sha256(f"{_PYTHON} {platform.machine()}\n{requirements}".encode()).hexdigest()[:16]
+    key = hashlib.sha256(f"{PYTHON_VERSION} {platform.machine()}\n{requirements}".encode()).hexdigest()[:16]
     wheels = cache_directory() / "image-wheels" / key
     with locked(wheels.with_name(f"{key}.lock")):
         if wheels.exists():
@@ -104,7 +102,7 @@ def _ensure_wheels(progress: Progress) -> Path:
             unfinished = wheels.with_name(f".{key}")
             shutil.rmtree(unfinished, ignore_errors=True)
             argv = [sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check"]
-            argv += ["--no-deps", "--require-hashes", "--only-binary=:all:", "--python-version", _PYTHON]
+            argv += ["--no-deps", "--require-hashes", "--only-binary=:all:", "--python-version", PYTHON_VERSION]
             argv += [f"--platform={each}" for each in wheel_platforms(platform.machine())]
             argv += ["--dest", str(unfinished), "--requirement", file.name]
             done = subprocess.run(argv, capture_output=True, text=True, check=False)

@@ -22,7 +22,7 @@ class KindState:
         """Read the cluster's state file. Return None if it is missing or invalid, for example after a full disk."""
         try:
             return cls(**json.loads(path.read_text()))
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             return None
 
     def write(self, path: Path) -> None:

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from sandberth.cli.root import app
 from sandberth.cli.sandboxes import access, run
-from sandberth.cli.sandboxes.shell import programs, running
+from sandberth.cli.sandboxes.shell import running
 from tests.support.virtualtime import run_in_virtual_time
 from tests.unit.client.virtual_plane import VirtualPlane, now
 
@@ -52,7 +52,7 @@ def invoke(request, monkeypatch, caplog):
 
         for module in (access, run):
             monkeypatch.setattr(module, "with_client", lambda *words, **_: run_in_virtual_time(connected(words[-1])))
-        monkeypatch.setattr(programs, "run_command", command)
+        monkeypatch.setattr(access, "run_command", command)
         monkeypatch.setattr(running.following, "follow_program", follow)
         monkeypatch.setattr(running, "_prepare", AsyncMock(return_value=None))
         line = "exec box app" if request.param == "exec" else f"{request.param} --network {network} image app"
