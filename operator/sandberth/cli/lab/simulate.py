@@ -304,8 +304,8 @@ def simulate(
         ("measure-after", measure_after, lambda text: {"measure_after": options.seconds_or_end(text)}),
         ("accounting", accounting, lambda text: {"accounting": options.modes(text)}),
     ]
-    for name, given, parse in parsers:
-        changes |= _parsed(name, given, parse) or {}
+    for name, written, parse in parsers:
+        changes |= _parsed(name, written, parse) or {}
     if not _is_given(call, "accounting"):
         del changes["accounting"]  # Without --accounting, the scenario decides which accounting modes are compared.
     changes |= {"seed": seed, "repeat": repeat}

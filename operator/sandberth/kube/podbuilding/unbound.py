@@ -14,11 +14,11 @@ from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
-_NARROW_TERM: dict[str, Any] = {
+_NARROW_TERM = {
     "topologyKey": "kubernetes.io/hostname",
     "labelSelector": {"matchLabels": {names.NODE_FULL_LABEL: "true"}},
 }
-_WIDE_TERM = _NARROW_TERM | {"namespaceSelector": {}}
+_WIDE_TERM: dict[str, Any] = _NARROW_TERM | {"namespaceSelector": {}}
 
 
 def as_unbound(pod: dict[str, Any], source: str, ceilings: str = "") -> dict[str, Any]:
