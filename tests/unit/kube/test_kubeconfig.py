@@ -192,6 +192,15 @@ def test_missing_files_in_the_kubeconfig_variable_are_skipped(tmp_path: Path, mo
     assert cluster_access().namespace == "team"
 
 
+def test_an_inaccessible_file_in_the_kubeconfig_variable_is_an_error_instead_of_being_skipped(tmp_path, monkeypatch):
+    inaccessible = tmp_path / "loop"  # Unlike a file's mode, a loop of links also stops root.
+    inaccessible.symlink_to(inaccessible)
+    monkeypatch.setenv("KUBECONFIG", f"{inaccessible}:{a_kubeconfig(tmp_path)}")
+
+    with pytest.raises(KubeconfigError, match=r"loop.*cannot be read"):
+        cluster_access()
+
+
 @pytest.mark.parametrize(
     ("host", "proxy"),
     [

@@ -61,10 +61,7 @@ def literal_if_present(source: AnyPath) -> str:
 def download_target(source: AnyPath, destination: AnyPath) -> Path:
     """Return the absolute path that the copy of `source` gets."""
     target = local_path(destination)
-    try:
-        goes_into_a_folder = with_slashes(destination).endswith(("/", "/.")) or target.is_dir()
-    except OSError as error:
-        raise local_error(error, destination) from error
+    goes_into_a_folder = with_slashes(destination).endswith(("/", "/.")) or target.is_dir()
     return target / copied_name(source) if goes_into_a_folder else target
 
 

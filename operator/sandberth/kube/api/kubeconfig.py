@@ -196,9 +196,11 @@ def _advice_without_kubeconfig(context: str | None) -> str:
 
 def _is_absent(file: Path) -> bool:
     try:
-        return not file.exists()
-    except OSError:  # Treat an inaccessible kubeconfig as present, so that reading it reports the actual error.
-        return False
+        file.stat()
+    except OSError as error:
+        # Skipping an inaccessible kubeconfig could select another cluster. Reading it reports the actual error.
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False
 
 
 def in_cluster(folder: Path = SERVICE_ACCOUNT, environ: Mapping[str, str] = os.environ) -> ClusterAccess:
