@@ -20,11 +20,13 @@ PYTHON_VERSION = "3.15"
 _DEBIAN_PACKAGES = ("ca-certificates",)
 # In /usr/local, Python's own libraries would replace Debian's for every program.
 _PREFIX = "/opt/python"
+# COPY keeps the modes, and under a strict umask only root could run Python.
 _DOCKERFILE = f"""\
 ARG BASE
 FROM ${{BASE}}
 COPY python {_PREFIX}
-RUN for program in python python3 pip pip3; do ln -s {_PREFIX}/bin/$program /usr/local/bin/; done
+RUN chmod -R a+rX {_PREFIX} \\
+ && for program in python python3 pip pip3; do ln -s {_PREFIX}/bin/$program /usr/local/bin/; done
 """
 _UNNEEDED = ("conda-meta", "include", "share")  # conda-meta also records this machine's paths and mirror.
 _SECONDS = 600
@@ -36,6 +38,8 @@ def ensure_python_base(docker: Docker, progress: Progress) -> str:
     name = f"sandberth-bed/python:{hashlib.sha256(inputs.encode()).hexdigest()[:16]}"
     if docker.has_image(name):
         return name
+    if importlib.util.find_spec("rattler") is None:
+        raise ClusterError("downloading Python needs py-rattler: pip install '.[cluster]'")
     debian = ensure_debian(docker, "debian", _DEBIAN_PACKAGES, progress)
     with (
         progress.step(f"adding Python {PYTHON_VERSION} from {CHANNEL} (once)"),
@@ -49,8 +53,6 @@ def ensure_python_base(docker: Docker, progress: Progress) -> str:
 
 
 def _download_python(folder: Path) -> None:
-    if importlib.util.find_spec("rattler") is None:
-        raise ClusterError("downloading Python needs py-rattler: pip install '.[cluster]'")
     try:
         asyncio.run(_install(folder))
     except TimeoutError as error:
