@@ -161,7 +161,7 @@ def test_reporter_process_stays_under_40_mib_with_a_hundred_pods(
     status = Path(f"/proc/{process.pid}/status").read_text()
 
     peak_kib = int(status.partition("VmHWM:")[2].split()[0])
-    assert peak_kib < 40 * 1024  # The reporter's peak memory is about 30 MiB with Python 3.11 on x86-64.
+    assert peak_kib < 40 * 1024  # The reporter's peak memory is about 37 MiB on x86-64.
 
 
 @pytest.mark.slow

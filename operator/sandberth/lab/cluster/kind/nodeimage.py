@@ -6,7 +6,7 @@ from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.kind.docker import Docker
 from sandberth.lab.cluster.kind.pulling import pull, pull_or_build
 from sandberth.lab.cluster.progress import Progress
-lazy from sandberth.lab.cluster.kind.nodebuilder import ensure_own_image
+lazy from sandberth.lab.cluster.kind.nodebuilder import ensure_own_image  # Sandberth's own image lacks it.
 
 AUTO = "auto"
 OWN = "own"
@@ -24,7 +24,6 @@ def ensure_node_image(docker: Docker, wanted: str, progress: Progress) -> str:
 
     `wanted` is AUTO, OWN, or the name of an image. Raises ClusterError.
     """
-    # Import `nodebuilder` only when it is needed, because Sandberth's container image does not include that module.
     if _needs_cgroup_v2(REGISTRY_IMAGE if wanted == AUTO else wanted) and docker.info("CgroupVersion") == "1":
         if wanted != AUTO:
             raise ClusterError(f"{_CGROUP_V1}; {_CGROUP_ADVICE}")
