@@ -52,7 +52,8 @@ def invoke(request, monkeypatch, caplog):
 
         for module in (access, run):
             monkeypatch.setattr(module, "with_client", lambda *words, **_: run_in_virtual_time(connected(words[-1])))
-        monkeypatch.setattr(access, "run_command", command)
+        for module in (access, running.programs):
+            monkeypatch.setattr(module, "run_command", command)
         monkeypatch.setattr(running.following, "follow_program", follow)
         monkeypatch.setattr(running, "_prepare", AsyncMock(return_value=None))
         line = "exec box app" if request.param == "exec" else f"{request.param} --network {network} image app"
