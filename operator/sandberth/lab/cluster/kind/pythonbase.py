@@ -21,11 +21,12 @@ _DEBIAN_PACKAGES = ("ca-certificates",)
 # In /usr/local, Python's own libraries would replace Debian's for every program.
 _PREFIX = "/opt/python"
 # COPY keeps the modes, and under a strict umask only root could run Python.
+# Docker stores each file that chmod touches a second time, even if its mode stays.
 _DOCKERFILE = f"""\
 ARG BASE
 FROM ${{BASE}}
 COPY python {_PREFIX}
-RUN chmod -R a+rX {_PREFIX} \\
+RUN find {_PREFIX} ! -type l ! -perm -o+r -exec chmod a+rX {{}} + \\
  && for program in python python3 pip pip3; do ln -s {_PREFIX}/bin/$program /usr/local/bin/; done
 """
 _UNNEEDED = ("conda-meta", "include", "share")  # conda-meta also records this machine's paths and mirror.
