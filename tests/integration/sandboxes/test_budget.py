@@ -47,6 +47,8 @@ def one_more_runs(sandboxes: Sandboxes, name: str) -> None:
 def test_burst_of_200_sandboxes_costs_one_pod_create_and_two_status_writes_per_sandbox(
     sandboxes: Sandboxes, objects: Objects, audit: AuditLog, kubectl: Kubectl, operator: OperatorProgram
 ) -> None:
+    operator.stop()  # It sends Events once a second, so it may still hold one of the previous test.
+    operator.restart()
     since = audit.position()
     slow = slow_creates(operator)
 
@@ -60,7 +62,9 @@ def test_burst_of_200_sandboxes_costs_one_pod_create_and_two_status_writes_per_s
 
     everything = [w for w in audit.writes(since) if w.namespace == sandboxes.namespace]
     counts = of_sandboxes(run, sandboxes.namespace)
-    assert set(counts) == {("create", "pods"), ("update", "sandboxes/status")}
+    assert set(counts) == {("create", "pods"), ("update", "sandboxes/status")}, [
+        write for write in run if write.resource == "events"
+    ]
     assert counts["create", "pods"] == COUNT
     # Ignore 404s: the operator may write a Sandbox's status before it learns that the Sandbox was deleted.
     statuses = Counter(write.name for write in everything if write.verb == "update" and write.code != 404)
