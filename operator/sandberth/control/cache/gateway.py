@@ -4,16 +4,21 @@ Its replicas are found among the cached Pods. So an operator without a gateway s
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
 
 from sandberth.control.settings import Settings
 from sandberth.kube.resources.pods import PodFacts
+
+MAX_FORMER_REPLICAS = 1000  # How many are remembered. Each matters only for the seconds of a change of leader.
 
 
 class CachedGateway:
     def __init__(self, settings: Callable[[], Settings]) -> None:
         self._settings = settings
         self.replicas: dict[str, PodFacts] = {}  # The Pods that have not ended, by UID.
+        # A replica exits with 0 only once no Sandbox is connected. A standby sees that even while nobody leads.
+        self.stopped_in_order: deque[str] = deque(maxlen=MAX_FORMER_REPLICAS)
         self.address = ""  # That of its Service, or "" if it is not known.
         self.lookup_problem = ""
         self._is_installed = asyncio.Event()
@@ -49,6 +54,9 @@ class CachedGateway:
             return
         # Anybody can set the label. A replica learns every list, so it must be the administrator's own Pod.
         is_ours = pod.has_gateway_label and pod.namespace == self._settings().namespace and pod.attempt_id is None
+        has_never_failed = pod.phase == "Succeeded" and not pod.restarts
+        if is_ours and has_never_failed and pod.uid not in self.stopped_in_order:
+            self.stopped_in_order.append(pod.uid)
         if is_ours and new is not None and not new.terminal:
             self.replicas[pod.uid] = pod
             self._is_installed.set()

@@ -2,14 +2,18 @@
 
 Changes are numbered. A replica that falls silent keeps its link for a while, and so holds back every confirmation until
 it returns or counts as lost. A confirmation is therefore never ahead of an interruption.
+
+A replica's Pod may vanish between two leaders, and leave no trace in the cache. So each replica is told its peers, and
+repeats them to the next leader, which then expects each of them to dial.
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from math import inf
 
-from sandberth.control.cache.gateway import CachedGateway
+from sandberth.control.cache.gateway import MAX_FORMER_REPLICAS, CachedGateway
 from sandberth.kube.gatewayfeed import SILENCE_SECONDS
 
 # A replica notices a dead leader only by its silence, and dials the new one after that.
@@ -28,6 +32,7 @@ class Link:
     answered: int = 0  # The number of the last change that it has put in force.
     busy: list[str] | None = None  # Once it is stopping, the Sandboxes that are still connected to it.
     has_reported_crash: bool = False
+    is_inherited: bool = False  # It has not dialled, and is expected only because a peer has named it.
     lost_at_s: float = inf  # Set once it is disconnected.
 
 
@@ -41,6 +46,7 @@ class Links:
         # One that has crashed while no operator led is not ready, and reports the crash only when it dials.
         expected = [uid for uid, pod in gateway.replicas.items() if (pod.ready or pod.ran) and not pod.deleting]
         self._links = {uid: Link(uid, lost_at_s=self._first_dial_ends_s) for uid in expected}
+        self._former: deque[str] = deque(maxlen=MAX_FORMER_REPLICAS)  # The replicas whose links were removed.
 
     def __bool__(self) -> bool:
         return bool(self._links)
@@ -50,6 +56,17 @@ class Links:
         link.has_news.set()
         self._links[replica_uid] = link
         return link
+
+    def expect(self, peers: Iterable[str]) -> None:
+        """Wait for the replicas that only an earlier leader knew. One whose Pod is gone is lost at the next review."""
+        for uid in peers:
+            if uid not in self._links and uid not in self._former:
+                self._links[uid] = Link(uid, is_inherited=True, lost_at_s=self._first_dial_ends_s)
+
+    def peers(self) -> list[str]:
+        """Return the replicas that are not known to be stopping. One that is stopping may vanish without harm."""
+        deleting = {uid for uid, pod in self._gateway.replicas.items() if pod.deleting}
+        return [uid for uid, link in self._links.items() if link.busy is None and uid not in deleting]
 
     def is_current(self, link: Link) -> bool:
         return self._links.get(link.replica_uid) is link
@@ -62,6 +79,9 @@ class Links:
         lost = [link for link in self._links.values() if self._is_lost(link, now_s)]
         for link in lost:
             del self._links[link.replica_uid]
+            self._former.append(link.replica_uid)
+            if link.is_inherited and link.replica_uid in self._gateway.stopped_in_order:
+                link.busy = []  # It found no leader to tell.
         return lost
 
     def _is_lost(self, link: Link, now_s: float) -> bool:
