@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 _NAME = re.compile(r"([a-z0-9_-]{1,63}\.)+[a-z][a-z0-9-]{0,62}")
 _MAX_NAME_LENGTH = 253
 # The CRD has the same limit.
-MAX_ALLOWED_HOSTS = 100
+MAX_ALLOWED_HOSTS = 500
 
 
 def host_name(text: str) -> str | None:

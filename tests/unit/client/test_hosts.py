@@ -25,12 +25,12 @@ from tests.unit.client.sandbox_server import READY
 from tests.unit.client.virtual_plane import VirtualPlane, now
 
 FIELDS = {"name": "box", "image": "i", "cpu": 1, "memory": "1Gi"}
-TOO_MANY = [f"host-{number}.test" for number in range(101)]
+TOO_MANY = [f"host-{number}.test" for number in range(501)]
 WRONG_LISTS = [
     ("a.test", "must be a list of names, not one string"),
     ([443], "must be a list of names"),
     (["a.test", "https://b.test/"], "such as b.test"),
-    (TOO_MANY, "101 names are more than 100"),
+    (TOO_MANY, "501 names are more than 500"),
 ]
 
 

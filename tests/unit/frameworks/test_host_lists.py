@@ -48,7 +48,7 @@ def test_extension_under_both_of_its_names_is_rejected():
         ({"allow_domains": ["a.example:22"]}, {}, "has a port"),
         ({"allow_domains": ["api-*.example.org"]}, {}, "is not a host name"),
         ({"allow_domains": ["a.example", "*"]}, {}, "ports 80 and 443"),
-        ({"allow_domains": [f"a{index}.example" for index in range(101)]}, {}, "more than 100"),
+        ({"allow_domains": [f"a{index}.example" for index in range(501)]}, {}, "more than 500"),
         ({"allow_domains": ["a.example"], "allow_entities": ["world"]}, {}, "allow_entities is not supported"),
         ({"allow_domains": ["*.a.example"]}, {"extra_hosts": ["b.a.example=192.0.2.1"]}, "extra_hosts"),
     ],
