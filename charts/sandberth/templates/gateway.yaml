@@ -7,6 +7,10 @@
 {{- fail "gateway.resources.limits.cpu: remove it, because one Sandbox could stall all others on a throttled gateway" }}
 {{- end }}
 {{- $arguments := list }}
+{{- /* After --reuse-values from an older chart the value is missing, and its default applies. */}}
+{{- if not (dig "logHosts" true $values) }}
+{{- $arguments = append $arguments "--no-log-hosts" }}
+{{- end }}
 {{- $ports := list }}
 {{- range $values.endpoints }}
 {{- $isWellFormed := regexMatch "^([A-Za-z0-9_-]{1,63}\\.)+[A-Za-z][A-Za-z0-9-]{0,62}\\.?:[1-9][0-9]{0,4}$" . }}

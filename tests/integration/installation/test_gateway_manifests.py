@@ -98,6 +98,16 @@ def test_chart_rejects_an_endpoint_that_the_gateway_would_reject_and_says_what_t
     assert f'gateway.endpoints: "{endpoint}" is not a full host name with a port; write it like' in done.stderr
 
 
+@pytest.mark.parametrize(
+    ("values", "is_logged"),
+    [({}, True), ({"logHosts": True}, True), ({"logHosts": None}, True), ({"logHosts": False}, False)],
+)
+def test_gateway_logs_hosts_unless_the_value_is_false(helm, values, is_logged):
+    pod = by_name(helm.render(with_gateway(**values)))[DEPLOYMENT]["spec"]["template"]["spec"]
+
+    assert ("--no-log-hosts" not in pod["containers"][0]["args"]) is is_logged
+
+
 def test_gateway_has_a_whole_core_without_a_limit_and_no_token(helm):
     pod = by_name(helm.render(with_gateway()))[DEPLOYMENT]["spec"]["template"]["spec"]
 
