@@ -79,6 +79,27 @@ spec:
         summary: The gateway for Sandboxes with the network Hosts is missing or impaired.
         description: A replica is down or gets no lists from the operator, or Sandboxes wait for a gateway.
         runbook_url: docs/runbook.md#sandberthgatewayunavailable
+    - alert: SandberthGatewayLacksCpu
+      expr: max by (pod) (rate(sandberth_gateway_lag_seconds_total[2m])) > 0.05
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: The gateway's replica {{ $labels.pod }} lacks CPU.
+        description: It runs late by {{ $value | humanizePercentage }} of the time, so all its connections are slow. Add replicas.
+        runbook_url: docs/runbook.md#sandberthgatewaylackscpu
+    - alert: SandberthGatewayLacksMemory
+      # The second window is longer than the delay, so that a single shed connection fires the alert.
+      expr: |-
+        count by (pod) (
+          sandberth_gateway_reserved_bytes / sandberth_gateway_capacity_bytes > 0.9
+            or increase(sandberth_gateway_shed_connections_total[15m]) > 0
+        )
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: The gateway's replica {{ $labels.pod }} lacks memory.
+        description: It is nearly full, or has refused or reset connections because it was. Add replicas.
+        runbook_url: docs/runbook.md#sandberthgatewaylacksmemory
   - name: sandberth.placement
     rules:
     - alert: SandberthNoRoom

@@ -137,6 +137,27 @@ FIRING: dict[str, tuple[dict[str, str], int, int, dict[str, str]]] = {
         8,
         {"severity": "critical"},
     ),
+    "SandberthGatewayLacksCpu": (
+        {
+            'sandberth_gateway_lag_seconds_total{pod="busy"}': "0x9 6+6x20",
+            'sandberth_gateway_lag_seconds_total{pod="calm"}': "0+2x30",
+            'sandberth_gateway_lag_seconds_total{pod="paused-once"}': "0x4 20x25",
+        },
+        13,
+        17,
+        {"severity": "warning", "pod": "busy"},
+    ),
+    "SandberthGatewayLacksMemory": (
+        {
+            'sandberth_gateway_reserved_bytes{pod="full"}': "50x9 95x20",
+            'sandberth_gateway_capacity_bytes{pod="full"}': "100x30",
+            'sandberth_gateway_reserved_bytes{pod="spike"}': "50x9 99x2 85x17",
+            'sandberth_gateway_capacity_bytes{pod="spike"}': "100x30",
+        },
+        14,
+        16,
+        {"severity": "warning", "pod": "full"},
+    ),
     "SandberthNoRoom": (
         {'sandberth_longest_wait_seconds{reason="NoEligibleNode"}': "0+60x20"},
         10,
@@ -286,6 +307,12 @@ def test_gateway_alert_fires_if_a_replica_is_down_or_gets_no_lists_or_if_sandbox
     alert = "SandberthGatewayUnavailable"
 
     check([a_case(alert, {key: value}, 14, 16, {"severity": "warning"}) for key, value in causes.items()], tmp_path)
+
+
+def test_gateway_memory_alert_fires_for_one_shed_connection_and_ends_by_itself(tmp_path):
+    series = {'sandberth_gateway_shed_connections_total{pod="a"}': "0x9 1x30"}
+
+    check([a_case("SandberthGatewayLacksMemory", series, 26, 16, {"severity": "warning", "pod": "a"})], tmp_path)
 
 
 @pytest.mark.parametrize(("target_load", "fires"), [("0", True), ("75", False)])

@@ -15,9 +15,10 @@ COMPONENT = ROOT / "manifests/components/monitoring"
 DASHBOARD: dict[str, Any] = json.loads((COMPONENT / "dashboard.json").read_text())
 PANELS: list[dict[str, Any]] = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
 ROWS: list[dict[str, Any]] = [panel for panel in DASHBOARD["panels"] if panel["type"] == "row"]
-OPERATOR_METRICS = (ROOT / "docs/reference/metrics.md").read_text().partition("## Reporter and extender")[0]
+METRICS_PAGE = (ROOT / "docs/reference/metrics.md").read_text()
+OPERATOR_METRICS = METRICS_PAGE.partition("## Reporter and extender")[0]
 DOCUMENTED = set(re.findall(r"`((?:sandberth|process)_[a-z_]+)[`{]", OPERATOR_METRICS))
-GATEWAY_METRICS = {"sandberth_gateway_operator_connected"}
+GATEWAY_METRICS = set(re.findall(r"`(sandberth_gateway_[a-z_]+)`", METRICS_PAGE))
 
 
 def document(name: str) -> dict[str, Any]:
