@@ -2,6 +2,7 @@
 
 import base64
 import io
+import shlex
 import subprocess
 import tarfile
 import zipfile
@@ -13,6 +14,7 @@ from sandberth.lab.cluster.kind.debian import ensure_debian
 from sandberth.lab.cluster.progress import Progress
 from tests.kind.gateway.callers import RESTRICTED, UNLISTED, start, start_warm
 from tests.kind.gateway.world import PUBLIC_ADDRESS, WHERE, WORLD
+from tests.support import aptrepository
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
 
@@ -25,6 +27,7 @@ PROGRAMS = {
     "pip": "pip install -q --retries=0 --timeout=10 --target=. -i https://$0/files/simple mock && cat mock.py",
     "git": "timeout 20 git clone -q https://$0/files/repository.git . && git log --format=%s",
     "node": "node -e 'fetch(process.argv[1]).then(answer => answer.text()).then(console.log)' https://$0/",
+    "apt": f"sh -c {shlex.quote(aptrepository.DOWNLOAD)} http://$0/files/debian mock && cat mock_*.deb",
 }
 WHEEL = {
     "mock.py": "# hello",
@@ -48,13 +51,14 @@ def image(cluster):
 
 @pytest.fixture(scope="module")
 def certificate(cluster, tmp_path_factory):
-    """Give the mock a package and a repository, and return its certificate."""
+    """Give the mock packages and a git repository, and return its certificate."""
     folder = tmp_path_factory.mktemp("files")
     subprocess.run(["sh", "-ec", REPOSITORY], cwd=folder, check=True)
     (folder / "simple/mock").mkdir(parents=True)
     with zipfile.ZipFile(folder / "simple/mock/mock-1-py3-none-any.whl", "w") as wheel:
         for name, text in WHEEL.items():
             wheel.writestr(name, text)
+    aptrepository.write_repository(folder / "debian", {"mock": b"hello"})
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         archive.add(folder, ".")
