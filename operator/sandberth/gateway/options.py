@@ -39,6 +39,7 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
         default=Path("/run/gateway/has-served"),
         help="a file that outlives the container, and so reveals a restart",
     )
+    parser.add_argument("--no-log-hosts", action="store_true", help="do not log the hosts that Sandboxes ask for")
     options = parser.parse_args(arguments)
     if not os.access(options.marker.parent, os.W_OK):
         parser.error(f"argument --marker: cannot write to {options.marker.parent}; mount an emptyDir there")
