@@ -7,27 +7,35 @@ A user namespace owns all three, so this needs no root. The caller stays outside
 
 import http.client
 import queue
+import re
+import resource
+import select
+import signal
 import socket
 import ssl
+import struct
 import subprocess
 import sys
 import threading
 import time
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 import dns.message
 import msgspec
 
 from sandberth.kube import gatewayfeed
 from sandberth.kube.gatewayfeed import Entry, Report, Update, line_of
-from tests.support import mockhosts
+from tests.support import delayedlink, mockhosts
 from tests.support.certificates import self_signed
 
 TIMEOUT_SECONDS = 60
 HOST = "api.model.test"
 RAW_HOST = "raw.model.test"
 BUSY_HOST = "busy.model.test"
+OWN_HOST = "own.model.test"  # The test itself plays this one, with `Bed.listen`.
+MIB = 2**20
 SANDBOXES = range(11, 41)  # The last parts of their addresses.
 _SOCKET_MAKER = """
 import socket
@@ -36,6 +44,20 @@ channel.send(b"ready")
 while order := channel.recv(2):
     with socket.socket(*order) as made:
         socket.send_fds(channel, [b"."], [made.fileno()])
+"""
+# A replica can run such code before it starts. A namespace cannot change net.core.rmem_max, which most nodes have at
+# the default of Linux before 6.18. So the first one cuts what the replica asks for, as the kernel would.
+DEFAULT_RMEM_MAX = """
+import socket
+def set_within_limit(self, level, name, value, set_option=socket.socket.setsockopt):
+    if level == socket.SOL_SOCKET and name in (socket.SO_RCVBUF, socket.SO_SNDBUF):
+        value = min(value, 212992)
+    set_option(self, level, name, value)
+socket.socket.setsockopt = set_within_limit
+"""
+_MAIN = """
+from sandberth.gateway import process
+process.main()
 """
 
 
@@ -70,9 +92,43 @@ def read_all(stream):
     return b"".join(iter(lambda: stream.recv(2**20), b""))
 
 
+def read_until(stream, ending):
+    """Return all bytes up to the first such ending, and leave the others unread."""
+    data = b""
+    while not data.endswith(ending):
+        waiting = stream.recv(2**16, socket.MSG_PEEK)
+        assert waiting, f"the stream has ended after {data!r}"
+        before, found, _ = (data + waiting).partition(ending)
+        data += stream.recv(len(before + found) - len(data))
+    return data
+
+
+def is_ended(stream, seconds=0):
+    watcher = select.poll()
+    watcher.register(stream, select.POLLRDHUP)
+    return bool(watcher.poll(seconds * 1000))
+
+
+def reset(stream):
+    stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    stream.close()
+
+
+@contextmanager
+def paused(process):
+    """Take all CPU time from a process."""
+    process.send_signal(signal.SIGSTOP)
+    try:
+        wait_until(lambda: "T (stopped)" in Path(f"/proc/{process.pid}/status").read_text())
+        yield
+    finally:
+        process.send_signal(signal.SIGCONT)
+
+
 class Namespace:
     def __init__(self, stack, owner=None):
         self._stack = stack
+        self._lock = threading.Lock()
         self._channel, theirs = socket.socketpair()
         stack.enter_context(self._channel)
         unshare = [*owner.enter, "unshare", "--net"] if owner else ["unshare", "--map-root-user", "--net"]
@@ -87,15 +143,22 @@ class Namespace:
         return process
 
     def start(self, *arguments, **options):
-        return self._started([*self.enter, sys.executable, *arguments], **options)
+        return self.start_program(sys.executable, *arguments, **options)
+
+    def start_program(self, *command, **options):
+        return self._started([*self.enter, *command], **options)
+
+    def forward_packets(self):
+        subprocess.run([*self.enter, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"], check=True)
 
     def configure(self, *commands):
         script = "\n".join(("link set lo up", *commands))
         subprocess.run([*self.enter, "ip", "-batch", "-"], input=script, text=True, check=True)
 
     def socket(self, family=socket.AF_INET, kind=socket.SOCK_STREAM):
-        self._channel.send(bytes([family, kind]))
-        _, (descriptor,), _, _ = socket.recv_fds(self._channel, 1, 1)
+        with self._lock:
+            self._channel.send(bytes([family, kind]))
+            _, (descriptor,), _, _ = socket.recv_fds(self._channel, 1, 1)
         made = socket.socket(fileno=descriptor)
         made.set_inheritable(False)
         made.settimeout(TIMEOUT_SECONDS)
@@ -148,6 +211,11 @@ class MockOperator:
     def refusals(self, uid):
         return [message for report in list(self.reports) for owner, message in report.refused if owner == uid]
 
+    def interrupted(self):
+        """Return the UIDs of the Sandboxes that the replica has interrupted until now."""
+        self.change({})
+        return {uid for report in list(self.reports) for uid in report.starved}
+
     def stop(self):
         self._is_stopped = True
         with suppress(OSError):
@@ -156,7 +224,10 @@ class MockOperator:
 
 
 class Bed:
-    def __init__(self, stack, folder, family):
+    def __init__(self, stack, folder, family, *, round_trip_seconds=0, prelude=""):
+        _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
+        self._prelude = prelude
         self.folder = folder
         self.family = family
         is_ipv6 = family == socket.AF_INET6
@@ -167,9 +238,12 @@ class Bed:
         self.middle = Namespace(stack)
         self.sandboxes = Namespace(stack, self.middle)
         self.outside = hosts = Namespace(stack, self.middle)
+        if round_trip_seconds:
+            self._add_delayed_link(round_trip_seconds)
+        else:
+            self.middle.configure(f"link add far up type veth peer eth0 netns {hosts.pid}")
         self.middle.configure(
             f"link add near up type veth peer eth0 netns {self.sandboxes.pid}",
-            f"link add far up type veth peer eth0 netns {hosts.pid}",
             f"address add {self.address}{link} dev near",
             f"address add {outer}1{link} dev far",
         )
@@ -181,6 +255,8 @@ class Bed:
         hosts.configure(
             "link set eth0 up", f"address add {self.hosts_address}{link} dev eth0", f"route add default via {outer}1"
         )
+        if not is_ipv6:
+            hosts.configure(f"address add {mockhosts.OWN_ADDRESS}{link} dev eth0")
         self.tls = ssl.create_default_context(cafile=self_signed(folder, "*.model.test").certificate)
         with (folder / "hosts.log").open("w") as log:
             self.hosts = hosts.start(mockhosts.__file__, folder, self.hosts_address, stdout=subprocess.PIPE, stderr=log)
@@ -190,11 +266,21 @@ class Bed:
         assert self.hosts.stdout.readline() == b"ready\n"
         self.wait_until_ready()
 
-    def start_gateway(self, *options):
-        with (self.folder / "gateway.log").open("a") as log:
+    def _add_delayed_link(self, round_trip_seconds):
+        link = self.middle.start(
+            delayedlink.__file__, "far", "eth0", str(round_trip_seconds / 2), stdout=subprocess.PIPE
+        )
+        assert link.stdout.readline() == b"ready\n"
+        # The queues are long, so that the link drops nothing while its process waits for the CPU.
+        self.middle.configure(
+            "link set far up txqueuelen 20000", f"link set eth0 txqueuelen 20000 netns {self.outside.pid}"
+        )
+
+    def start_gateway(self, *options, stdout=None):
+        with (self.folder / "gateway.log").open("a") as log, (self.folder / "output.log").open("a") as output:
             self.gateway = self.middle.start(
-                "-m",
-                "sandberth.gateway.process",
+                "-c",
+                self._prelude + _MAIN,
                 f"--address={self.address}",
                 "--operator=127.0.0.1",
                 f"--nameserver={self.hosts_address}",
@@ -204,8 +290,15 @@ class Bed:
                 f"--endpoint={BUSY_HOST}:{mockhosts.RAW_PORT}",
                 f"--marker={self.folder / 'marker'}",
                 *options,
+                stdout=stdout or output,
                 stderr=log,
             )
+
+    def restart_gateway(self, *options, stdout=None):
+        self.gateway.kill()
+        self.gateway.wait()
+        self.start_gateway(*options, stdout=stdout)
+        self.wait_until_ready()
 
     def wait_until_ready(self):
         wait_until(lambda: self.gateway.poll() is not None or self.probe("/readyz")[0] == 200)
@@ -226,6 +319,14 @@ class Bed:
     def log(self):
         return (self.folder / "gateway.log").read_text()
 
+    def output(self):
+        """Return the replica's standard output, which is its log of hosts."""
+        return (self.folder / "output.log").read_text()
+
+    def resident_bytes(self):
+        status = Path(f"/proc/{self.gateway.pid}/status").read_text()
+        return int(re.search(r"VmRSS:\s*(\d+)", status)[1]) * 1024
+
     def seen(self):
         """Return all that the hosts and their nameserver have heard of."""
         return (self.folder / "seen.log").read_text()
@@ -236,6 +337,9 @@ class Bed:
     def allow(self, *hosts, sandbox=11, uid=None):
         self.operator.change({self.address_of(sandbox): Entry(uid or f"uid-{sandbox}", frozenset(hosts))})
 
+    def allow_each(self, sandboxes, *hosts):
+        self.operator.change({self.address_of(each): Entry(f"uid-{each}", frozenset(hosts)) for each in sandboxes})
+
     def remove(self, *sandboxes):
         self.operator.change(dict.fromkeys(map(self.address_of, sandboxes)))
 
@@ -244,12 +348,30 @@ class Bed:
         made.bind((self.address_of(sandbox), 0))
         return made
 
-    def connect(self, port, message=b"", sandbox=11):
+    def connect(self, port, message=b"", sandbox=11, buffer_bytes=None):
         stream = self.socket(sandbox)
+        if buffer_bytes:
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
         with suppress(ConnectionError):  # The next read shows it.
             stream.connect((self.address, port))
             stream.sendall(message)
         return stream
+
+    def listen(self, port, address=mockhosts.OWN_ADDRESS):
+        """Return a listening socket of OWN_HOST."""
+        listener = self.outside.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind((address, port))
+        listener.listen(4096)
+        return listener
+
+    def open_stream(self, listener, sandbox=11, buffer_bytes=None):
+        """Return the client's and the host's end of a stream to OWN_HOST. After its ClientHello, it takes any bytes."""
+        hello = client_hello(OWN_HOST.encode())
+        client = self.connect(443, hello, sandbox, buffer_bytes)
+        host = accept(listener)
+        assert read_until(host, hello) == hello
+        return client, host
 
     def first_answer(self, port, message, sandbox=11):
         """Return the first bytes of the answer, or none if the connection is closed or reset."""
@@ -274,6 +396,12 @@ class Bed:
             return dns.message.from_wire(asking.recv(512))
 
 
+def accept(listener):
+    stream, _ = listener.accept()
+    stream.settimeout(TIMEOUT_SECONDS)
+    return stream
+
+
 def response_of(stream):
     with http.client.HTTPResponse(stream) as response:
         response.begin()
@@ -281,6 +409,6 @@ def response_of(stream):
 
 
 @contextmanager
-def gateway_bed(folder, family=socket.AF_INET):
+def gateway_bed(folder, family=socket.AF_INET, **options):
     with ExitStack() as stack:
-        yield Bed(stack, folder, family)
+        yield Bed(stack, folder, family, **options)

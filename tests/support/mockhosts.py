@@ -1,15 +1,18 @@
 """Mock hosts and their nameserver, for the gateway: `python mockhosts.py FOLDER ADDRESS`.
 
 As at a CDN, one address serves every name. Each name that it hears of is appended to FOLDER/seen.log.
+The first label of a name, without its digits, can ask the nameserver for another address or for a fault.
 """
 
 import asyncio
 import hashlib
 import ssl
+import string
 import sys
 from contextlib import suppress
 from pathlib import Path
 
+import dns.flags
 import dns.message
 import dns.rcode
 import dns.rdatatype
@@ -19,33 +22,79 @@ from aiohttp import web
 
 BLOCK = bytes(2**16)
 BUSY_ADDRESS = "203.0.113.11"  # A benchmark runs a second process there.
+OWN_ADDRESS = "203.0.113.12"  # Nothing listens there, unless a test does.
+REJECTING_ADDRESS = "203.0.113.13"
+DROPPING_ADDRESS = "203.0.113.14"
+NAT64_ADDRESS = "64:ff9b::cb00:710c"  # It stands for OWN_ADDRESS.
 RAW_PORT = 9000  # This takes any bytes, and then sends for ever.
+_ADDRESSES = {
+    "private": ["10.244.0.1"],
+    "busy": [BUSY_ADDRESS],
+    "own": [OWN_ADDRESS],
+    "rejecting": [REJECTING_ADDRESS],
+    "dropping": [DROPPING_ADDRESS],
+    "half-dead": [DROPPING_ADDRESS, OWN_ADDRESS],
+    "dual-stack": ["2001:db8::dead", OWN_ADDRESS],
+    "translated": [NAT64_ADDRESS],
+}
+_ERRORS = {"missing": dns.rcode.NXDOMAIN, "broken": dns.rcode.SERVFAIL}
+_ALIASES = [f"edge-{hop}-of-a-long-chain-of-aliases.region-{hop}.cdn-{hop}.test." for hop in range(9)]
 
 
 class Nameserver(asyncio.DatagramProtocol):
     def __init__(self, address, log):
         self.address = address
         self.log = log
+        self.lost_names = set()
 
     def connection_made(self, transport):
         self.transport = transport
 
     def datagram_received(self, data, peer):
+        response = self.response_to(data)
+        name = response.question[0].name
+        if label_of(name) == "lossy" and name not in self.lost_names:
+            self.lost_names.add(name)
+            return
+        if label_of(name) == "aliased":
+            response.answer.clear()
+            response.flags |= dns.flags.TC
+        self.transport.sendto(response.to_wire(want_shuffle=False), peer)
+
+    async def answer_over_tcp(self, reader, writer):
+        size = int.from_bytes(await reader.readexactly(2))
+        writer.write(self.response_to(await reader.readexactly(size)).to_wire(prepend_length=True))
+        writer.close()
+
+    def response_to(self, data):
         query = dns.message.from_wire(data)
         (question,) = query.question
-        print("dns", question.name, file=self.log)
+        name = question.name
+        label = label_of(name)
+        print("dns", name, file=self.log)
         response = dns.message.make_response(query)
-        first_label = question.name.labels[0]
-        address = {b"private": "10.244.0.1", b"busy": BUSY_ADDRESS}.get(first_label, self.address)
-        if first_label == b"missing":
-            response.set_rcode(dns.rcode.NXDOMAIN)
-        elif question.rdtype == (dns.rdatatype.AAAA if ":" in address else dns.rdatatype.A):
-            response.answer.append(dns.rrset.from_text(question.name, 30, "IN", question.rdtype, address))
-        self.transport.sendto(response.to_wire(), peer)
+        if label in _ERRORS:
+            response.set_rcode(_ERRORS[label])
+            return response
+        for alias in _ALIASES if label == "aliased" else ():
+            response.answer.append(dns.rrset.from_text(name, 30, "IN", "CNAME", alias))
+            name = alias
+        if found := [each for each in _ADDRESSES.get(label, [self.address]) if record_type_of(each) == question.rdtype]:
+            response.answer.append(dns.rrset.from_text_list(name, 30, "IN", question.rdtype, found))
+        return response
+
+
+def label_of(name):
+    return name.labels[0].decode("latin-1").rstrip(string.digits)
+
+
+def record_type_of(address):
+    return dns.rdatatype.AAAA if ":" in address else dns.rdatatype.A
 
 
 async def answer(request):
     if request.path == "/digest":
+        await asyncio.sleep(float(request.query.get("seconds", 0)))
         return web.Response(text=hashlib.sha256(await request.content.read()).hexdigest())
     if request.path == "/drop":
         await request.content.readany()
@@ -87,6 +136,9 @@ async def answer_after_half_close(reader, writer):
 async def serve(folder, address, log):
     async def logged(request):
         print("http", request.headers.get("Host"), request.raw_path, file=log)
+        if request.path.startswith("/files/"):
+            file = folder / "files" / Path(request.path).name
+            return web.Response(body=file.read_bytes()) if file.is_file() else web.Response(status=404)
         return await answer(request)
 
     loop = asyncio.get_running_loop()
@@ -98,7 +150,9 @@ async def serve(folder, address, log):
         await loop.create_server(server, address, port, ssl=context, backlog=4096)
     await asyncio.start_server(send_for_ever, address, RAW_PORT, backlog=4096)
     await asyncio.start_server(answer_after_half_close, address, RAW_PORT + 1)
-    await loop.create_datagram_endpoint(lambda: Nameserver(address, log), local_addr=(address, 53))
+    nameserver = Nameserver(address, log)
+    await loop.create_datagram_endpoint(lambda: nameserver, local_addr=(address, 53))
+    await asyncio.start_server(nameserver.answer_over_tcp, address, 53)
     print("ready", flush=True)
     await asyncio.Future()
 

@@ -4,13 +4,25 @@ import os
 
 import pytest
 
-from tests.support.gateway import HOST, RAW_HOST, SANDBOXES, can_make_networks, gateway_bed, wait_until
+from tests.support import debian, delayedlink
+from tests.support.gateway import HOST, OWN_HOST, RAW_HOST, SANDBOXES, can_make_networks, gateway_bed, wait_until
+from tests.support.nginx import running_nginx
+
+
+def require(is_there, reason):
+    """Fail in CI if something is missing, and skip the test elsewhere."""
+    if not is_there:
+        (pytest.fail if os.environ.get("CI") else pytest.skip)(reason)
 
 
 @pytest.fixture(scope="session", autouse=True)
 def _has_namespaces():
-    if not can_make_networks():
-        pytest.skip("this needs ip, nsenter and network namespaces")
+    require(can_make_networks(), "this needs ip, nsenter, and user and network namespaces")
+
+
+@pytest.fixture(scope="session")
+def _has_tun():
+    require(delayedlink.is_available(), f"this needs access to {delayedlink.DEVICE}")
 
 
 @pytest.fixture(scope="module")
@@ -19,11 +31,19 @@ def shared_bed(tmp_path_factory):
         yield bed
 
 
+@pytest.fixture(scope="module")
+def nginx(shared_bed, tmp_path_factory):
+    command = debian.command_for("nginx")
+    require(command, "there is no nginx here: `make nginx` unpacks Debian's, without installing it")
+    with running_nginx(shared_bed, command, tmp_path_factory.mktemp("nginx")) as running:
+        yield running
+
+
 @pytest.fixture
 def bed(shared_bed):
     """A gateway that knows one Sandbox. No test may leave a traceback, a socket or reserved memory behind."""
     descriptors = f"/proc/{shared_bed.gateway.pid}/fd"
-    shared_bed.allow(HOST, RAW_HOST, "*.pypi.test")
+    shared_bed.allow(HOST, OWN_HOST, RAW_HOST, "*.pypi.test")
     files_before = len(os.listdir(descriptors))  # noqa: PTH208
     shared_bed.operator.reports.clear()
     yield shared_bed
