@@ -55,7 +55,7 @@ bench-backlog: programs ## thousands of Sandboxes wait: how soon freed capacity 
 bench-steady: programs ## what a full cluster costs its control plane, at rest and in steady operation, against plain Pods (10 minutes; OPTIONS=--help)
 	$(BIN)/python -m tests.long.bench.steady $(OPTIONS)
 
-bench-gateway: venv ## the gateway against direct connections, and beside Sandboxes that flood it or stall (2 minutes; OPTIONS=--help)
+bench-gateway: venv haproxy ## the gateway against direct connections and HAProxy, and beside Sandboxes that flood it or stall (4 minutes; OPTIONS=--help)
 	$(BIN)/python -m tests.long.bench.gateway $(OPTIONS)
 
 bench-lists: programs ## what lists of allowed hosts cost the operator: 5,000 Sandboxes against Isolated, a change, a new leader (OPTIONS=--help)
