@@ -59,8 +59,9 @@ class Nginx:
             return response_of(stream)
 
     def take_runs(self):
-        """Return the requests since the last call."""
-        mark = f"/mark-{self._lines_read}"  # nginx logs a request only after it has answered it.
+        """Return the requests since the last call. nginx may log one only once its connection has closed."""
+        wait_until(lambda: self._bed.metric("sandberth_gateway_connections") == 0)
+        mark = f"/mark-{self._lines_read}"
         self.get_directly(LISTED[0], mark)
         wait_until(lambda: f" {mark}\n" in self._log.read_text())
         lines = self._log.read_text().splitlines()[self._lines_read :]

@@ -25,7 +25,8 @@ with open("/proc/self/statm") as pages:
 SMALL_BUFFER_BYTES = 32 * 2**10
 STREAMS = 6
 CROWD = range(20, 40)
-UNFINISHED_REQUEST = f"POST / HTTP/1.1\r\nHost: {HOST}\r\nX: {'x' * 60_000}".encode()
+# It is short, because long ones would enlarge the process until nothing is left of so small a limit.
+UNFINISHED_REQUEST = f"POST / HTTP/1.1\r\nHost: {HOST}\r\n".encode()
 SHED = "sandberth_gateway_shed_connections_total"
 
 
