@@ -10,7 +10,7 @@ from itertools import cycle
 
 import pytest
 
-from tests.support.gateway import HOST, OWN_HOST, gateway_bed, wait_until
+from tests.support.gateway import HOST, OWN_HOST, gateway_bed, is_ended, wait_until
 from tests.support.mockhosts import OWN_ADDRESS
 from tests.support.seeds import FIRST_SEED
 from tests.support.streams import transfer
@@ -103,6 +103,17 @@ def test_streams_arrive_whole_if_sandboxes_with_empty_lists_fill_the_replica_and
         with crowded(bed):
             wait_until(lambda: enlarged_buffers(bed, *peers) == 0)
         wait_until(lambda: enlarged_buffers(bed, *peers) >= STREAMS)
+
+    assert bed.operator.interrupted() == set()
+
+
+def test_streams_of_the_sandbox_that_holds_most_outlast_connections_that_name_no_host(bed):
+    bed.allow_each(CROWD)
+    with ExitStack() as stack, bed.listen(443) as listener:
+        ends = [stack.enter_context(end) for _ in range(100) for end in bed.open_stream(listener)]
+
+        with crowded(bed):
+            assert not any(map(is_ended, ends))
 
     assert bed.operator.interrupted() == set()
 
