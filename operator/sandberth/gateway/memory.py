@@ -23,27 +23,28 @@ from dataclasses import dataclass, field
 from itertools import accumulate, takewhile
 
 from sandberth.gateway import sockets
-from sandberth.gateway.sockets import KIB, MIB, MIN_BUFFER_BYTES
+from sandberth.gateway.sockets import FIRST_FAR_BUFFER_BYTES, KIB, MIB, MIN_BUFFER_BYTES
 
 LIMIT_BYTES = 928 * MIB  # The rest of 1 GiB is for what grows between two reviews.
 MAX_UNSEEN_BYTES = 8 * KIB  # A connection may send this much before it must be measured again.
 _RESERVE_BYTES = 64 * MIB  # Between the capacity and the limit.
 _REVIEW_STEP_BYTES = 16 * MIB  # A review takes long, so a full replica repeats it only after growing by this much.
 _SOCKET_BYTES = 4 * KIB + MAX_UNSEEN_BYTES  # The first part is for the kernel's own structures.
+_BASIC_BYTES = 2 * (_SOCKET_BYTES + FIRST_FAR_BUFFER_BYTES)  # So much of an account is outside its Sandbox's share.
 _SHARES = 16
+_MAX_BUFFER_BYTES = 8 * MIB
 
 
 @dataclass(eq=False, slots=True)
 class Buffer:
     socket: socket.socket
     size_bytes: int
-    max_bytes: int
+    max_bytes: int = _MAX_BUFFER_BYTES
     passed_bytes: int = 0  # In this second.
 
     def shrink(self) -> None:
-        if self.size_bytes > MIN_BUFFER_BYTES:
-            self.size_bytes = MIN_BUFFER_BYTES
-            sockets.set_buffer(self.socket, MIN_BUFFER_BYTES)
+        self.size_bytes = MIN_BUFFER_BYTES
+        sockets.set_buffer(self.socket, MIN_BUFFER_BYTES)
 
 
 @dataclass(eq=False, slots=True)
@@ -67,6 +68,7 @@ class Memory:
     held_bytes: int = 0
     capacity_bytes: int = 0
     _held_by: Counter[Hashable] = field(default_factory=Counter)
+    _share_used_by: Counter[Hashable] = field(default_factory=Counter)
     _much_bytes: int = 0  # The Sandboxes that hold this much or more have half of all that is held.
     _review_at_bytes: int = 0
     _is_full: bool = False
@@ -107,11 +109,11 @@ class Memory:
         self.capacity_bytes = LIMIT_BYTES - _RESERVE_BYTES - process_bytes
         for account in self.accounts:
             account.age_seconds += 1
-            room_bytes = self._room_for(account)
+            lacks_room = self._room_for(account) < 2 * _MAX_BUFFER_BYTES
             for buffer in account.buffers:
-                is_spare = 8 * buffer.passed_bytes < buffer.size_bytes and room_bytes < 2 * buffer.max_bytes
+                is_oversized = buffer.size_bytes > max(8 * buffer.passed_bytes, MIN_BUFFER_BYTES)
                 # If only its reader has paused, a smaller buffer would drop packets, and their sender would back off.
-                if is_spare and not sockets.has_input(buffer.socket):
+                if lacks_room and is_oversized and not sockets.has_input(buffer.socket):
                     buffer.shrink()
                 buffer.passed_bytes = 0
         self._review()
@@ -125,9 +127,9 @@ class Memory:
         self._much_bytes = next((size for size, total in totals if 2 * total >= self.held_bytes), 0)
         # 1. Take back enlarged buffers, which only slows their streams down.
         for account in self._largest_while_above(self.capacity_bytes):
-            for buffer in account.buffers:
+            for buffer in (each for each in account.buffers if each.size_bytes > MIN_BUFFER_BYTES):
                 buffer.shrink()
-            self.measure(account)
+                self.measure(account)
         # 2. Drop connections that have not named a listed host, except a neighbour's that is just about to.
         for account in self._largest_while_above(self.capacity_bytes):
             if not account.is_named and (account.age_seconds > 1 or self._holds_much(account)):
@@ -151,11 +153,12 @@ class Memory:
         return self._held_by[account.sandbox] >= self._much_bytes
 
     def _room_for(self, account: Account) -> int:
-        return (self.capacity_bytes - self.held_bytes) // _SHARES - self._held_by[account.sandbox]
+        return (self.capacity_bytes - self.held_bytes) // _SHARES - self._share_used_by[account.sandbox]
 
     def _book(self, account: Account, held_bytes: int) -> None:
         self.held_bytes += held_bytes - account.held_bytes
         self._held_by[account.sandbox] += held_bytes - account.held_bytes
+        self._share_used_by[account.sandbox] += max(held_bytes, _BASIC_BYTES) - max(account.held_bytes, _BASIC_BYTES)
         account.held_bytes = held_bytes
         if not self._held_by[account.sandbox]:
-            del self._held_by[account.sandbox]
+            del self._held_by[account.sandbox], self._share_used_by[account.sandbox]

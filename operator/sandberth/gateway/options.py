@@ -11,35 +11,21 @@ import dns.resolver
 from sandberth.gateway.rules import endpoint_of
 from sandberth.kube.resources.network import blocked_ranges_of
 
+_ENDPOINT_HELP = "NAME:PORT of a host that may be private, or on another port than 80 and 443"
+
 
 def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     """Return the options, or exit with a message that names the wrong one."""
     parser = argparse.ArgumentParser(prog="sandberth-gateway", description="Runs one replica of the gateway.")
+    add = parser.add_argument
     address = _explained(_address_of)
-    parser.add_argument("--address", type=address, required=True, help="the IP address of the gateway's Service")
-    parser.add_argument("--operator", type=address, required=True, help="the IP address of the Service sandberth-feed")
-    parser.add_argument(
-        "--endpoint",
-        type=_explained(endpoint_of),
-        action="append",
-        default=[],
-        metavar="NAME:PORT",
-        help="a host that may be private or on another port than 80 and 443",
-    )
-    parser.add_argument(
-        "--blocked-ranges",
-        type=_explained(blocked_ranges_of),
-        default=(),
-        help="public address ranges to block, separated by commas",
-    )
-    parser.add_argument("--nameserver", type=address, action="append", help="by default, those of the Pod")
-    parser.add_argument(
-        "--marker",
-        type=Path,
-        default=Path("/run/gateway/has-served"),
-        help="a file that outlives the container, and so reveals a restart",
-    )
-    parser.add_argument("--no-log-hosts", action="store_true", help="do not log the hosts that Sandboxes ask for")
+    add("--address", type=address, required=True, help="the IP address of the gateway's Service")
+    add("--operator", type=address, required=True, help="the IP address of the Service sandberth-feed")
+    add("--endpoint", type=_explained(endpoint_of), action="append", default=[], help=_ENDPOINT_HELP)
+    add("--blocked-ranges", type=_explained(blocked_ranges_of), default=(), help="public ranges, separated by commas")
+    add("--nameserver", type=address, action="append", help="by default, those of the Pod")
+    add("--marker", type=Path, default="/run/gateway/has-served", help="a file that outlives the container's restart")
+    add("--no-log-hosts", action="store_true", help="do not log the hosts that Sandboxes ask for")
     options = parser.parse_args(arguments)
     if not os.access(options.marker.parent, os.W_OK):
         parser.error(f"argument --marker: cannot write to {options.marker.parent}; mount an emptyDir there")

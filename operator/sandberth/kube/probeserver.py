@@ -1,4 +1,4 @@
-"""HTTP server for /livez, /readyz and /metrics, shared by the operator and the reporters.
+"""HTTP server for /livez, /readyz and /metrics, shared by the operator, the reporters and the gateway.
 
 It is the standard library's server, to keep the per-node reporter small. Each connection has a thread and serves one
 request, whose answer is computed in the event loop. Any Pod can reach the server, so connections, request size, time
@@ -73,6 +73,7 @@ class ProbeServer:
         self._checks = {"/livez": alive, "/readyz": ready}
         # Callers can set `documents` to serve JSON at paths other than /livez, /readyz and /metrics.
         self.documents: Callable[[str], bytes | None] = lambda _: None
+        self.refuses: Callable[[str], bool] = lambda _: False  # Whether a client's IP address is turned away.
         self._metrics = _Renderer(exposition)
         self._listener: _Listener | None = None
         self.port = 0
@@ -80,7 +81,7 @@ class ProbeServer:
     async def start(self, host: str, port: int) -> None:
         """Listen; port 0 selects a free port. Raises OSError if the port is in use."""
         sock = listening_socket(host, port)
-        self._listener = _Listener(sock, self._response, self.max_connections)
+        self._listener = _Listener(sock, self._response, self.refuses, self.max_connections)
         self.port = sock.getsockname()[1]
 
     async def stop(self) -> None:
@@ -111,11 +112,18 @@ class _Listener(ThreadingTCPServer):
 
     daemon_threads = True
 
-    def __init__(self, sock: socket.socket, respond: Callable[[str, str], Awaitable[_Response]], limit: int) -> None:
+    def __init__(
+        self,
+        sock: socket.socket,
+        respond: Callable[[str, str], Awaitable[_Response]],
+        refuses: Callable[[str], bool],
+        limit: int,
+    ) -> None:
         super().__init__(sock.getsockname(), _Handler, bind_and_activate=False)
         self.socket.close()
         self.socket = sock
         self._respond = respond
+        self._refuses = refuses
         self._limit = limit
         # The open connections, oldest first, each with the task that computes its response.
         self.connections: dict[socket.socket, asyncio.Task[Any] | None] = {}
@@ -128,6 +136,9 @@ class _Listener(ThreadingTCPServer):
         self.loop.remove_reader(self.socket.fileno())
         self.server_close()
         self._drop_oldest(keep=0)
+
+    def verify_request(self, request: Any, client_address: Any) -> bool:  # noqa: ARG002 - The base class names it.
+        return not self._refuses(client_address[0].removeprefix("::ffff:"))
 
     def process_request(self, request: Any, client_address: Any) -> None:
         # Drop the oldest, so that idle clients cannot use up the connections and lock out the kubelet's probes.

@@ -2,11 +2,11 @@
 
 import asyncio
 import socket
+import struct
 import weakref
 
 import msgspec
 
-from sandberth.gateway import sockets
 from sandberth.gateway.callers import Callers
 from sandberth.gateway.following import Follower
 from sandberth.kube import eventloop
@@ -104,7 +104,7 @@ def test_replica_dials_again_if_the_operator_dies_while_an_update_is_applied():
 
             class SlowCallers(Callers):
                 async def apply(self, *_, **__):
-                    sockets.discard_on_close(link)
+                    link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", True, 0))
                     link.close()
                     await asyncio.sleep(0.05)
 
