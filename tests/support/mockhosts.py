@@ -56,6 +56,8 @@ class Nameserver(asyncio.DatagramProtocol):
         if label_of(name) == "lossy" and name not in self.lost_names:
             self.lost_names.add(name)
             return
+        if label_of(name) == "unanswered":
+            return
         if label_of(name) == "aliased":
             response.answer.clear()
             response.flags |= dns.flags.TC

@@ -21,7 +21,7 @@ def _firewalls(shared_bed):
     shared_bed.outside.forward_packets()
 
 
-@pytest.mark.parametrize("label", ["missing", "broken", "own", "rejecting", "dropping"])
+@pytest.mark.parametrize("label", ["missing", "broken", "unanswered", "own", "rejecting", "dropping"])
 def test_fault_of_the_host_or_its_domain_interrupts_nobody(bed, label):
     failures_before = bed.metric("sandberth_gateway_upstream_failures_total")
 
