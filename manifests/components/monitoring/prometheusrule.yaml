@@ -80,12 +80,17 @@ spec:
         description: A replica is down or gets no lists from the operator, or Sandboxes wait for a gateway.
         runbook_url: docs/runbook.md#sandberthgatewayunavailable
     - alert: SandberthGatewayLacksCpu
-      expr: max by (pod) (rate(sandberth_gateway_lag_seconds_total[2m])) > 0.05
+      # A replica that does not get its core runs late. One that uses all of it for downloads stays on time.
+      expr: |-
+        count by (pod) (
+          rate(sandberth_gateway_lag_seconds_total[2m]) > 0.05
+            or rate(process_cpu_seconds_total{job="sandberth-gateway-metrics"}[2m]) > 0.9
+        )
       for: 5m
       labels: {severity: warning}
       annotations:
         summary: The gateway's replica {{ $labels.pod }} lacks CPU.
-        description: It runs late by {{ $value | humanizePercentage }} of the time, so all its connections are slow. Add replicas.
+        description: It runs late or uses its whole core, so all its connections are slow. Add replicas.
         runbook_url: docs/runbook.md#sandberthgatewaylackscpu
     - alert: SandberthGatewayLacksMemory
       # The second window is longer than the delay, so that a single shed connection fires the alert.

@@ -298,6 +298,15 @@ def test_prometheus_alerts_fire_only_after_their_configured_delay(
     check([a_case(alert, *case) for alert, case in FIRING.items()], tmp_path)
 
 
+def test_gateway_that_is_on_time_but_uses_its_whole_core_lacks_cpu(tmp_path: Path) -> None:
+    given = {
+        'process_cpu_seconds_total{job="sandberth-gateway-metrics",pod="busy"}': "0x9 58+58x20",
+        'process_cpu_seconds_total{job="sandberth-gateway-metrics",pod="calm"}': "0+45x30",
+        'process_cpu_seconds_total{job="another",pod="operator"}': "0+60x30",
+    }
+    check([a_case("SandberthGatewayLacksCpu", given, 13, 17, {"severity": "warning", "pod": "busy"})], tmp_path)
+
+
 def test_gateway_alert_fires_if_a_replica_is_down_or_gets_no_lists_or_if_sandboxes_wait_for_a_gateway(tmp_path):
     causes = {
         'up{job="sandberth-gateway-metrics"}': "1x9 0x20",
