@@ -1,7 +1,7 @@
 """Keeps a replica within its 1 GiB, socket buffers included, and decides who pays for a shortage.
 
 Each connection has an account. A peer can fill a receive buffer faster than Python can look, so that counts in full,
-even while it is empty. A send queue or a parser grows only by the gateway's own doing, so it counts as measured.
+even while it is empty. A send queue or a parser grows only by the gateway's own doing, so it counts as it is.
 
 A receive buffer must hold what a host sends in a round trip. So it starts small, and grows while data flows. A Sandbox
 may use a share of what is still free for that, which falls as the replica fills.

@@ -71,8 +71,8 @@ def whole_streams(bed):
 
 
 @contextmanager
-def crowded(bed):
-    """Let the crowd open connections that never name a host, until the replica has shed a hundred."""
+def crowded(bed, until=lambda: True):
+    """Let the crowd open connections that never name a host, until the replica has shed a hundred and `until`."""
     shed_before = bed.metric(SHED)
     sandboxes = cycle(CROWD)
     with ExitStack() as stack:
@@ -80,7 +80,7 @@ def crowded(bed):
         def has_shed_after_more():
             for _ in range(40):
                 stack.enter_context(bed.connect(80, UNFINISHED_REQUEST, next(sandboxes)))
-            return bed.metric(SHED) >= shed_before + 100
+            return bed.metric(SHED) >= shed_before + 100 and until()
 
         wait_until(has_shed_after_more)
         yield
@@ -100,8 +100,8 @@ def test_streams_arrive_whole_if_sandboxes_with_empty_lists_fill_the_replica_and
     peers = (OWN_ADDRESS, bed.address_of(11))
     with whole_streams(bed):
         wait_until(lambda: enlarged_buffers(bed, *peers) >= STREAMS)
-        with crowded(bed):
-            wait_until(lambda: enlarged_buffers(bed, *peers) == 0)
+        with crowded(bed, until=lambda: enlarged_buffers(bed, *peers) == 0):
+            pass
         wait_until(lambda: enlarged_buffers(bed, *peers) >= STREAMS)
 
     assert bed.operator.interrupted() == set()

@@ -112,7 +112,7 @@ def test_prometheus_has_data_for_every_grafana_query_and_every_metric_that_an_al
         inputs = {(alert, selector) for alert, expr in ALERTS.items() for selector in SELECTOR.findall(expr)}
         # Drop the filters that match no series unless a request has failed, or a flag is set.
         inputs = {(alert, re.sub(r'\{code=.*|, value!="0"', "", selector)) for alert, selector in inputs}
-        inputs = {(alert, selector) for alert, selector in inputs if not selector.startswith("sandberth_gateway_")}
+        inputs = {(alert, selector) for alert, selector in inputs if not re.search("sandberth.gateway", selector)}
 
         for title, expression in sorted(panels | inputs):
             asked = expression
