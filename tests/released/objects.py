@@ -17,6 +17,7 @@ from tempfile import TemporaryDirectory
 
 from sandberth import Client
 from sandberth.kube import gatewayfeed, names
+from sandberth.kube.resources.sandbox import GatewayStatus
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support import gateway
@@ -170,21 +171,23 @@ def add_allowed_hosts(objects):
     """Add a pool with the network Hosts, and a cold Sandbox with a list and with every field of `status.gateway`."""
     sandboxes = a_home(objects, HOSTS_HOME)
     guards = dict.fromkeys((names.REQUIRES_NETWORK_ANNOTATION, names.REQUIRES_ALLOWED_HOSTS_ANNOTATION), "true")
-    annotations = guards | {names.GATEWAY_REQUEST_ANNOTATION: "first"}
+    annotations = guards | {names.GATEWAY_REQUEST_ANNOTATION: "first", names.GATEWAY_QUESTION_ANNOTATION: "first"}
     gateway.add_replica_pod(objects)
     uid = sandboxes.apply(
         "cold", placement=on(NODE), annotations=annotations, network="Hosts", allowedHosts=["PyPI.org.", "*.a.test"]
     )
     sandboxes.has_phase("Running", "cold", 60)
     _add_pool(sandboxes, {"network": "Hosts"}, start="OnClaim")
-    report = gatewayfeed.Report(has_crashed=True, refused=[(uid, "b.test is not in spec.allowedHosts")])
+    refusal = "b.test is not in spec.allowedHosts"
+    history = gatewayfeed.History([f"n{number}.test" for number in range(gatewayfeed.MAX_USED + 1)], {refusal: 0.0})
+    report = gatewayfeed.Report(has_crashed=True, refused=[(uid, refusal)], histories={uid: history})
     with socket.create_connection((gateway.ADDRESS, gatewayfeed.PORT), 20) as feed, feed.makefile("rb") as updates:
 
         def report_until_stored():
             feed.sendall(gatewayfeed.line_of(report))
             updates.readline()
             stored_fields = sandboxes.status("cold").get("gateway", {}).keys()
-            return stored_fields == {"allowedHosts", "request", "refused", "interruption"}
+            return stored_fields == {field.alias for field in GatewayStatus.model_fields.values()}
 
         wait_for(report_until_stored, 60, "status.gateway is complete")
         wait_for(lambda: "interruption" in sandboxes.status("claimed").get("gateway", {}))

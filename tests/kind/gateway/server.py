@@ -33,6 +33,10 @@ async def greet(request):
     return web.Response(text=f"hello from {request.host}")
 
 
+async def redirect(request):
+    raise web.HTTPFound(request.query["to"])
+
+
 async def stream(request):
     """Send dots until a test creates a file with the stream's name. The log shows that the stream has begun."""
     name = request.match_info["name"]
@@ -58,7 +62,7 @@ def tls_context():
 
 async def serve():
     application = web.Application()
-    application.add_routes([web.get("/", greet), web.get("/stream/{name}", stream)])
+    application.add_routes([web.get("/", greet), web.get("/redirect", redirect), web.get("/stream/{name}", stream)])
     application.router.add_static("/files", FILES, show_index=True)
     runner = web.AppRunner(application, access_log=None, handler_cancellation=True)
     await runner.setup()

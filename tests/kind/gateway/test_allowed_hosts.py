@@ -53,6 +53,9 @@ def test_warm_restricted_sandbox_reaches_only_its_current_list_and_reports_refus
     sandbox.set_allowed_hosts([UNLISTED])
     assert answers(sandbox, *URLS) == [NO_SUCH_NAME, NO_SUCH_NAME, f"hello from {UNLISTED}"]
     assert not sandbox.status.gateway.interruption
+    refused = sandbox.hosts().refused
+    assert refused[-1].startswith(MODEL)
+    assert UNLISTED not in str(refused)
 
 
 def test_harbor_agent_calls_its_model_from_a_closed_task_and_gets_its_reward(harbor):

@@ -2,8 +2,10 @@
 
 import base64
 import io
+import re
 import shlex
 import subprocess
+import sys
 import tarfile
 import zipfile
 
@@ -12,7 +14,7 @@ import pytest
 from sandberth.kube import names
 from sandberth.lab.cluster.kind.debian import ensure_debian
 from sandberth.lab.cluster.progress import Progress
-from tests.kind.gateway.callers import RESTRICTED, UNLISTED, start, start_warm
+from tests.kind.gateway.callers import RESTRICTED, SIZE, UNLISTED, start, start_warm
 from tests.kind.gateway.world import PUBLIC_ADDRESS, WHERE, WORLD
 from tests.support import aptrepository
 
@@ -90,3 +92,29 @@ def test_programs_reach_a_listed_host_and_nothing_else(cluster, client, image, c
             assert sandbox.exec(curl).exit_code, curl
     sandbox.set_allowed_hosts([UNLISTED])
     assert outputs(UNLISTED) == dict.fromkeys(PROGRAMS, "hello")
+
+
+def test_run_with_the_wildcard_prints_options_with_which_the_task_passes(cluster, client, image, certificate):
+    task = """
+    echo "$0" >/tmp/cert.pem && cd "$(mktemp -d)"
+    git clone -q https://git.listed.test/files/repository.git
+    pip install -q --retries=0 --target=. -i https://index.listed.test/files/simple mock
+    exec curl -fsSL 'https://first.listed.test/redirect?to=https://second.listed.test/'
+    """
+    options = [f"--kubeconfig={cluster.kind.kubeconfig}", f"--namespace={client.namespace}"]
+    options += [f"--{name}={value}" for name, value in SIZE.items()]
+    options += [f"--env={name}={value}" for name, value in TRUST.items()]
+
+    def run(*hosts):
+        command = [sys.executable, "-m", "sandberth", "run", *options, *hosts, image, "sh", "-ec", task, certificate]
+        return subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+
+    learning = run("--allow-host=*")
+    assert learning.returncode == 0, learning.stderr
+    learnt = re.search("the hosts that it used: (.*)", learning.stderr)[1].split()
+    assert learnt[1::2] == [f"{name}.listed.test" for name in ("first", "git", "index", "second")]
+
+    assert run(*learnt).returncode == 0
+    without_last = run(*learnt[:-2])
+    assert without_last.returncode != 0
+    assert "second.listed.test is not in" in without_last.stderr

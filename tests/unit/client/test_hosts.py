@@ -1,4 +1,4 @@
-"""Tests `allowed_hosts` and `set_allowed_hosts`, in virtual time and with a stand-in for the operator."""
+"""Tests `allowed_hosts`, `set_allowed_hosts` and `hosts`, in virtual time and with a stand-in for the operator."""
 
 import asyncio
 import copy
@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from sandberth import (
+    HostRecord,
     InvalidSandbox,
     SandboxError,
     SandboxFailed,
@@ -18,7 +19,8 @@ from sandberth import (
 )
 from sandberth.client.fields import sandbox_body
 from sandberth.kube.api.errors import ApiError, NotConnected
-from sandberth.kube.names import GATEWAY_REQUEST_ANNOTATION, REQUIRES_NETWORK_ANNOTATION
+from sandberth.kube.gatewayfeed import NOT_LISTED, OUT_OF_REACH
+from sandberth.kube.names import GATEWAY_QUESTION_ANNOTATION, GATEWAY_REQUEST_ANNOTATION, REQUIRES_NETWORK_ANNOTATION
 from tests.support.client_objects import ended
 from tests.support.virtualtime import in_virtual_time
 from tests.unit.client.sandbox_server import READY
@@ -41,6 +43,7 @@ class Plane(VirtualPlane):
         super().__init__(monkeypatch)
         self.confirm_seconds = 0.3
         self.is_paused = False
+        self.seen_by_gateway = {}
         self._confirmation = None
 
     @property
@@ -52,8 +55,13 @@ class Plane(VirtualPlane):
         self.box["metadata"]["resourceVersion"] = str(int(self.box["metadata"]["resourceVersion"]) + 1)
 
     def confirm(self):
-        request = self.box["metadata"]["annotations"][GATEWAY_REQUEST_ANNOTATION]
-        self.change("status", gateway={"allowedHosts": self.box["spec"]["allowedHosts"], "request": request})
+        annotations = self.box["metadata"]["annotations"]
+        gateway = {
+            "allowedHosts": self.box["spec"]["allowedHosts"],
+            "request": annotations.get(GATEWAY_REQUEST_ANNOTATION),
+            "question": annotations.get(GATEWAY_QUESTION_ANNOTATION),
+        }
+        self.change("status", gateway=gateway | self.seen_by_gateway)
 
     async def post(self, path, body, params):
         sandbox = await super().post(path, body, params)
@@ -325,3 +333,53 @@ async def test_a_change_outlasts_an_outage_up_to_the_reconnect_timeout(plane, fa
                 await sandbox.set_allowed_hosts(["a.test"], timeout=20)
             assert 120 <= now() - began_at < 140
         outage.cancel()
+
+
+@pytest.mark.parametrize("phase", ["Running", "Failed"])
+@in_virtual_time
+async def test_hosts_waits_for_the_answer_and_blames_no_name_that_is_allowed_by_now(plane, phase):
+    first, again, last, allowed = (f"{name}.test {NOT_LISTED}" for name in ("first", "again", "last", "x.a"))
+    private = f"x.a.test:443 {OUT_OF_REACH}"
+    plane.seen_by_gateway = {
+        "used": ["b.test", "a.test"],
+        "refused": [again, first, allowed, private],
+        "lastRefused": [allowed, last, again],
+    }
+    async with plane.client() as client:
+        sandbox = await client.create(**FIELDS, allowed_hosts=["*.a.test"])
+        plane.change("status", phase=phase)
+
+        record = await sandbox.hosts()
+
+    refused = (first, private, last, again)
+    assert record == HostRecord(("a.test", "b.test"), used_is_truncated=False, refused=refused, interruption=None)
+
+
+@in_virtual_time
+async def test_questions_at_once_and_a_change_of_the_list_all_get_their_answer(plane):
+    async with plane.client() as client:
+        sandbox = await client.create(**FIELDS, allowed_hosts=[])
+
+        await asyncio.gather(sandbox.hosts(), sandbox.set_allowed_hosts(["a.test"]), sandbox.hosts())
+
+    assert plane.box["status"]["gateway"]["allowedHosts"] == ["a.test"]
+
+
+@in_virtual_time
+async def test_hosts_does_not_take_silence_or_an_earlier_answer_for_its_own(plane):
+    async with plane.client() as client:
+        sandbox = await client.create(**FIELDS, allowed_hosts=[])
+        await sandbox.hosts()
+        plane.confirm_seconds = None
+
+        with pytest.raises(SandboxTimeout, match=r"no answer from the gateway after 5 s.*sandberth doctor"):
+            await sandbox.hosts(timeout=5)
+
+
+@in_virtual_time
+async def test_hosts_needs_the_network_hosts(plane):
+    async with plane.client() as client:
+        sandbox = await client.create(**FIELDS)
+
+        with pytest.raises(InvalidSandbox, match="create it with allowed_hosts"):
+            await sandbox.hosts()

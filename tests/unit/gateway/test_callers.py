@@ -106,7 +106,7 @@ async def test_refusals_are_bounded_while_no_operator_takes_them():
                 callers.admit(callers.at(address), f"name-{number}.test", 53)
     callers.start_second()
 
-    assert len(callers.unreported_refusals) == MAX_REFUSED
+    assert len(callers.journal.unreported_refusals) == MAX_REFUSED
     assert list(callers._callers) == ["a"]
 
 
@@ -115,7 +115,7 @@ async def test_noise_does_not_hide_that_a_listed_host_is_out_of_reach():
     for name in (*(f"noise-{number}.test" for number in range(20)), HOST):
         callers.refuse(callers.at("a"), f"{name}:443 {OUT_OF_REACH}", name, 443)
 
-    assert callers.unreported_refusals[MAX_REFUSED:] == [("uid-a", f"{HOST}:443 {OUT_OF_REACH}")]
+    assert callers.journal.unreported_refusals[MAX_REFUSED:] == [("uid-a", f"{HOST}:443 {OUT_OF_REACH}")]
 
 
 @pytest.mark.parametrize(("seconds", "expected"), [(3, {"uid-late"}), (60, set())])

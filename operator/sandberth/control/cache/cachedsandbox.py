@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
+from sandberth.kube.names import GATEWAY_QUESTION_ANNOTATION, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.sandbox import Sandbox
 
 NEW = "New"  # Phase counts use this name for a Sandbox that has no status yet.
@@ -98,6 +98,8 @@ def trimmed_if_finished(body: Mapping[str, Any]) -> Mapping[str, Any]:
     if _phase_of(body.get("status")) not in _FINAL_PHASES:
         return body
     metadata = {key: value for key, value in body["metadata"].items() if key not in {"annotations", "labels"}}
+    if question := (body["metadata"].get("annotations") or {}).get(GATEWAY_QUESTION_ANNOTATION):
+        metadata["annotations"] = {GATEWAY_QUESTION_ANNOTATION: question}  # It is answered even after the end.
     whole_spec = body.get("spec") or {}
     spec = {key: whole_spec[key] for key in _SPEC_KEPT_WHEN_FINISHED if key in whole_spec}
     match whole_spec:
