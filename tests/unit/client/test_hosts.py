@@ -352,7 +352,7 @@ async def test_hosts_waits_for_the_answer_and_blames_no_name_that_is_allowed_by_
         record = await sandbox.hosts()
 
     refused = (first, private, last, again)
-    assert record == HostRecord(("a.test", "b.test"), used_is_truncated=False, refused=refused, interruption=None)
+    assert record == HostRecord(("a.test", "b.test"), False, refused, False, None)
 
 
 @in_virtual_time

@@ -60,6 +60,17 @@ def test_name_is_reported_until_an_update_has_followed_its_report(journal):
     assert journal.unreported_histories() == {}
 
 
+def test_delivered_histories_are_reported_once_more_for_a_new_leader_or_a_stop(journal):
+    journal.note_use(LEARNING, "a.test")
+    journal.note_refusal(Entry("other", frozenset()), "b.test", 1.0, set())
+    exchange(journal)
+
+    journal.report_all_again()
+
+    assert journal.unreported_histories().keys() == {"box", "other"}
+    assert exchange(journal) == {}
+
+
 def test_flood_of_names_is_reported_a_bounded_number_of_times(journal):
     reports = 0
     for number in range(10_000):
