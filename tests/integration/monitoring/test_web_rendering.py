@@ -57,7 +57,7 @@ def a_busy_moment() -> dict[str, object]:
     moment = a_snapshot(*rows, placements=[no_room, a_placement(1, rejected={"cordoned": 1})])
     moment["schedulable"] = dict.fromkeys(states, 1)
     moment["stale"] = {"count": 2, "names": ["node-6", "node-8"]}
-    moment["flags"][0] |= {"value": "true"}
+    moment["flags"][0] |= {"value": "false"}
     return moment
 
 

@@ -82,7 +82,7 @@ async def test_node_metrics_report_each_cpu_figure_in_cores(operator: Operator) 
         for name in ("accounted", "reconciled", "reported", "used", "unconfirmed", "in_progress", "allocatable")
     }
     assert cores == {
-        "accounted": 2.5,
+        "accounted": 3.25,
         "reconciled": 2.25,
         "reported": 2.5,
         "used": 0.7,

@@ -17,6 +17,7 @@ from sandberth.lab.sim.scenarios import SCENARIOS
 from sandberth.lab.sim.settings import SimulationSettings
 from sandberth.lab.sim.workload import requests
 from sandberth.lab.sim.world import World
+from tests.support.flagvalues import ARTICLE
 
 EVALUATION = SCENARIOS["evaluation"]
 ONE_POD = SimulationSettings(
@@ -61,7 +62,8 @@ def test_ai_evaluation_scenario_enables_optimistic_accounting_projected_usage_an
 
     parameters = [EVALUATION.variants[-1].parameters(mode) for mode in EVALUATION.accounting]
 
-    assert parameters == [Flags.model_validate(dict.fromkeys(flags, "true")).parameters]
+    expected = ARTICLE.by_key() | dict.fromkeys(flags, "true")
+    assert parameters == [Flags.model_validate(expected).parameters]
 
 
 def test_ai_evaluation_scenario_requests_sandboxes_in_groups_of_8_and_favours_popular_images():
