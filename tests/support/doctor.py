@@ -2,10 +2,7 @@
 
 from dataclasses import replace
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
-
-import yaml
 
 from sandberth import __version__
 from sandberth.cli.doctor.checks.examination import examine
@@ -14,8 +11,6 @@ from sandberth.cli.doctor.checks.installation import Installation, Object, Unrea
 from sandberth.cli.doctor.checks.sandboxpods import sandbox_pod_of
 from sandberth.cli.doctor.checks.shipped import shipped
 from sandberth.kube import names
-
-SHIPPED_FLAGS = next(yaml.safe_load_all((Path(__file__).parents[2] / "manifests/base/configmaps.yaml").read_text()))
 
 BOXES = "sandboxes.sandberth.dev"
 REPORTS = "reports.sandberth.dev"
@@ -95,7 +90,7 @@ def an_installation(**changes: Any) -> Installation:
         reporter=a_workload(),
         api_reporter=ABSENT,
         lease=a_lease(),
-        flags=SHIPPED_FLAGS | {"data": {"best-of-k-alpha": "60"}},
+        flags={"data": {"best-of-k-alpha": "60"}},
         nodes=[a_node("a"), a_node("b")],
         capacities=[a_capacity("a"), a_capacity("b")],
         sandboxes=[],

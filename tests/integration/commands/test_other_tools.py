@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.flags import read_configmap
 from sandberth.kube import names
 from sandberth.kube.podbuilding import launcher
 from sandberth.lab.cluster.local import service_account_kubeconfig
@@ -19,7 +18,7 @@ from tests.integration.support.harness import wait_for
 from tests.integration.support.pools import SMALL, Pool, settled_pod
 from tests.integration.support.sandboxes import Sandboxes
 from tests.support.documents import FENCE, commands
-from tests.support.helm import ROOT, by_name, kustomize
+from tests.support.helm import ROOT, by_name, kustomize, labels
 
 pytestmark = pytest.mark.integration
 
@@ -80,16 +79,17 @@ def test_documented_kustomization_starts_warm_with_its_tag_and_secret(sandboxes,
 
 
 @pytest.mark.parametrize("installed_in", [names.NAMESPACE, "elsewhere"])
-def test_documented_overlay_sets_a_flag_and_keeps_the_installed_ones(tmp_path, installed_in):
+def test_documented_overlay_sets_a_flag_in_the_configmap_that_the_operator_reads(tmp_path, installed_in):
     folder = write_example(ROOT / "docs/configuration.md", tmp_path / "sandberth")
     with (folder / "kustomization.yaml").open("a") as file:
         file.write(f"namespace: {installed_in}\n")
 
-    configmap = by_name(kustomize(folder))[f"ConfigMap/{names.FLAGS_CONFIGMAP}"]
+    built = kustomize(folder)
 
+    configmap = by_name(built)[f"ConfigMap/{names.FLAGS_CONFIGMAP}"]
     assert configmap["metadata"]["namespace"] == installed_in
     assert configmap["data"] == {FLAG: "5"}
-    assert read_configmap(configmap).installed
+    assert labels(built)[f"ConfigMap/{names.FLAGS_CONFIGMAP}"] == {"app.kubernetes.io/part-of": "sandberth"}
 
 
 @pytest.mark.parametrize("command", ["flags", "doctor"])
@@ -141,8 +141,8 @@ def test_documented_backup_restores_a_pool_that_needs_the_launcher(sandboxes, ob
     sandboxes.apply(command=["run"])
     settled_pod(sandboxes)
     # An existing launcher is never updated, so the backup can rely only on the label that every release sets.
-    labels = objects.get("ConfigMap", launcher.CONFIGMAP, namespace)["metadata"]["labels"]
-    assert labels == {"app.kubernetes.io/part-of": "sandberth"}
+    its_labels = objects.get("ConfigMap", launcher.CONFIGMAP, namespace)["metadata"]["labels"]
+    assert its_labels == {"app.kubernetes.io/part-of": "sandberth"}
 
     with temporary_namespace(f"{namespace}-restored", objects) as restored:
         for body in backed_up(kubectl, namespace):

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
+from sandberth.kube.effectiveflags import empty_flags_configmap
 from sandberth.kube.names import API_VERSION, FLAGS_CONFIGMAP, HOST_FEATURES_ANNOTATION, NAMESPACE
 from tests.integration.support.applying import Kubectl, a_sandbox, an_image_spec, refusal
 from tests.integration.support.harness import Objects, OperatorProgram, wait_for
@@ -141,9 +142,29 @@ def test_built_in_view_and_edit_roles_cover_sandboxes(kubectl: Kubectl, namespac
 
 @pytest.mark.parametrize("example", sorted((ROOT / "manifests/examples").glob("*.yaml")), ids=lambda path: path.stem)
 def test_example_manifest_applies_with_strict_validation(kubectl: Kubectl, namespace: str, example: Path) -> None:
-    result = kubectl("-n", namespace, "apply", "--validate=strict", "-f", str(example), check=False)
+    # The flags name their namespace, and are shared with other tests.
+    where = ("--dry-run=server",) if example.stem == "flags" else ("-n", namespace)
+
+    result = kubectl("apply", *where, "--validate=strict", "-f", str(example), check=False)
 
     assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.parametrize(
+    ("where", "fields"),
+    [
+        ("default", {}),
+        (NAMESPACE, {"data": {"best-of-k-alpha": "1"}}),
+        (NAMESPACE, {"binaryData": {"best-of-k-alpha": "MQ=="}}),
+        (NAMESPACE, {"immutable": True}),
+    ],
+)
+def test_only_users_may_create_flags_that_are_elsewhere_or_not_empty(objects: Objects, where, fields) -> None:
+    configmap = empty_flags_configmap(where) | fields
+    operator = objects.impersonating(OPERATOR)
+
+    assert "an empty sandberth-flags" in refusal(lambda: operator.create(configmap, dry_run="All"))
+    assert "denied" not in refusal(lambda: objects.create(configmap, dry_run="All"))  # It may exist already.
 
 
 def test_applying_the_manifests_a_second_time_changes_nothing(kubectl: Kubectl, namespace: str) -> None:
@@ -214,19 +235,21 @@ def test_reapplying_the_manifests_keeps_changed_flags_and_the_annotation_that_al
     """An upgrade must not turn accounting off, or reject templates that were allowed before."""
 
     flags = ("-n", NAMESPACE, "configmap", FLAGS_CONFIGMAP)
-    alpha = json.dumps({"data": {"best-of-k-alpha": "50"}})
+    before = json.loads(kubectl("get", *flags, "-o", "json").stdout).get("data")
+    example = ROOT / "manifests/examples/flags.yaml"
     overlay = str(ROOT / "manifests/overlays/local")
     try:
-        # `kubectl patch` becomes a field's manager only if it changes the value, so set a different value first.
-        kubectl("patch", *flags, "--type", "merge", "-p", alpha.replace("50", "51"))
-        kubectl("patch", *flags, "--type", "merge", "-p", alpha)
+        kubectl("apply", "-f", "-", input=example.read_text().replace('"400"', '"100"'))
+        kubectl("patch", *flags, "--type", "merge", "-p", json.dumps({"data": {"best-of-k-memory-ceiling": "81"}}))
         kubectl("annotate", "namespace", NAMESPACE, "--overwrite", f"{HOST_FEATURES_ANNOTATION}=,")
 
         kubectl("apply", "-k", overlay)
         kubectl("apply", "--server-side", "--force-conflicts", "-k", overlay)
 
-        assert kubectl("get", *flags, "-o", "jsonpath={.data.best-of-k-alpha}").stdout == "50"
+        data = json.loads(kubectl("get", *flags, "-o", "json").stdout)["data"]
+        assert (data["best-of-k-max-overcommit"], data["best-of-k-memory-ceiling"]) == ("100", "81")
         namespace = json.loads(kubectl("get", "namespace", NAMESPACE, "-o", "json").stdout)
         assert namespace["metadata"]["annotations"][HOST_FEATURES_ANNOTATION] == ","
     finally:
+        kubectl("replace", "-f", "-", input=json.dumps(empty_flags_configmap(NAMESPACE) | {"data": before}))
         kubectl("annotate", "namespace", NAMESPACE, f"{HOST_FEATURES_ANNOTATION}-")

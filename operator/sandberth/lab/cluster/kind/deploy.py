@@ -10,7 +10,7 @@ from sandberth.kube.assets import assets_directory
 from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.kind.cluster import KindCluster
 from sandberth.lab.cluster.kind.image import DEFAULT_TAG, build_image
-from sandberth.lab.cluster.kubectl import run_kubectl
+from sandberth.lab.cluster.kubectl import ensure_flags_configmap, run_kubectl
 from sandberth.lab.cluster.polling import wait_until
 from sandberth.lab.cluster.progress import Progress
 from sandberth.lab.cluster.reported import unreported_nodes
@@ -44,6 +44,7 @@ def deploy(cluster: KindCluster, progress: Progress, *, build: bool = True, gate
     with progress.step("installing Sandberth"):
         overlay = GATEWAY_OVERLAY if gateway or _has_gateway(cluster) else OVERLAY
         programs = apply_overlay(cluster, overlay, identity)
+        ensure_flags_configmap(cluster)
         for program in programs:
             timeout = f"--timeout={_READY_SECONDS:.0f}s"
             run_kubectl(cluster, "--namespace", names.NAMESPACE, "rollout", "status", program, timeout)
