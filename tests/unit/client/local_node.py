@@ -36,7 +36,7 @@ class LocalNode:
         self.commands = []
         self.streams = []
         self.processes = []
-        self._shell = shell
+        self.shell = shell
         self.folder = folder
         self.client = self.runner = self.site = self.port = self.relay = None  # `local_sandbox` sets them.
 
@@ -74,9 +74,9 @@ class LocalNode:
         if self.rejection:
             return {"status": "Failure", "message": self.rejection}
         if words[0] in ("/bin/sh", "sh"):
-            if self._shell is None:
+            if self.shell is None:
                 return {"status": "Failure", "message": f'exec: "{words[0]}": executable file not found in $PATH'}
-            words = [*self._shell, *words[1:]]
+            words = [*self.shell, *words[1:]]
         process = await asyncio.create_subprocess_exec(
             *words, stdin=PIPE, stdout=PIPE, stderr=PIPE, cwd=self.folder, env=self.environment, start_new_session=True
         )

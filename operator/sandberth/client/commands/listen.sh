@@ -44,7 +44,8 @@ sb_listen() {
 # pipe, which it closes when the command is over, and also if the wrapper itself was killed.
 sb_awaits_input() {
   [ -p /proc/self/fd/1 ] || return
-  [ /proc/$$/fd/3 -ef /proc/self/fd/1 ] || [ ! -e /proc/$$/fd/0 ]
+  # If the connection is lost at once, the wrapper still holds the pipe as 5. It opens 3 before it closes 5.
+  [ /proc/$$/fd/5 -ef /proc/self/fd/1 ] || [ /proc/$$/fd/3 -ef /proc/self/fd/1 ] || [ ! -e /proc/$$/fd/0 ]
 }
 
 # Holds the pipe open for as long as a process cannot be killed.

@@ -253,7 +253,7 @@ async def test_missing_shell_is_forgotten_with_its_pod(tmp_path):
     node = LocalNode(None, tmp_path)
     async with local_sandbox(node) as sandbox:
         await sandbox.exec(["true"])
-        node._shell = ["sh"]
+        node.shell = ["sh"]
         node.pod["metadata"] = node.pod["metadata"] | {"uid": "next"}
 
         assert (await sandbox.exec(["pwd"], cwd="/")).stdout == "/\n"
