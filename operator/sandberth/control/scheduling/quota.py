@@ -81,6 +81,12 @@ def quota_name(message: str) -> str:
     return found[1] if found else ""
 
 
+def lacking_resources(message: str) -> frozenset[str]:
+    """Return the resources of which a quota error says that too little is left. It lists no others."""
+    found = _AMOUNTS.search(message)
+    return frozenset(_quantities(found[1]) if found else ())
+
+
 def counts_finished_pods(message: str) -> bool:
     """Return whether a quota error is about `count/pods`, the only resource that a Pod holds until it is deleted."""
     return "count/pods=" in message

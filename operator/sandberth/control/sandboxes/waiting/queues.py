@@ -100,6 +100,9 @@ class WaitQueues:
     def equal_quota_rejection(self, work: Work) -> str:
         return self.for_quota.last_rejection(work.sandbox.namespace, quota_demand(work.sandbox.spec))
 
+    def lately_lacking_quota(self, work: Work) -> frozenset[str]:
+        return self.for_quota.lately_lacking(work.sandbox.namespace, quota_demand(work.sandbox.spec))
+
     def wait_behind_for_quota(self, work: Work) -> float:
         """Queue a Sandbox behind others that wait for quota, and pause it. Return for how many seconds."""
         self.for_quota.add_behind(work.ticket, quota_demand(work.sandbox.spec))

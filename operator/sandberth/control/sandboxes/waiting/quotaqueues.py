@@ -12,7 +12,7 @@ from math import inf
 from typing import Protocol
 
 from sandberth.control.sandboxes.reconcile.work import Ticket
-from sandberth.control.scheduling.quota import QuotaDemand
+from sandberth.control.scheduling.quota import QuotaDemand, lacking_resources
 
 # Wait this long after a Pod ends, while Kubernetes recounts the quota's usage. A Pod created before the recount is
 # rejected, and one created during it can go uncounted, so that the namespace exceeds its quota.
@@ -22,6 +22,9 @@ _RECOUNT_SECONDS = 0.25
 _TRUSTED_SECONDS_PER_GROUP = 0.5
 # A group that is still rejected after a Pod's end may be overtaken for this long, because it may lack another resource.
 _OVERTAKABLE_SECONDS = 1.0
+# In a busy namespace, a group may lack CPU at one try and memory at the next. Each counts as lacking for this long, or
+# every change would cost a status write for each of the group's Sandboxes.
+_LACKING_SECONDS = 300.0
 
 
 class QuotaRetry(Protocol):
@@ -35,6 +38,7 @@ class _QuotaGroup:
     message: str
     tickets: list[Ticket] = field(default_factory=list)
     rejected_s: float = -inf
+    lacked_s: dict[str, float] = field(default_factory=dict)  # When a rejection has last named each resource.
     is_due: bool = True
     expects_room: bool = False  # It is due because of a change, and not only because another Sandbox wants to try.
     # After a Pod has ended, this is when Kubernetes will have recounted the quota. The group's retry waits for that.
@@ -92,6 +96,14 @@ class QuotaQueues:
         group = self._groups.get(namespace, {}).get(demand)
         return "" if group is None or group.rejected_s == -inf else group.message
 
+    def lately_lacking(self, namespace: str, demand: QuotaDemand) -> frozenset[str]:
+        """Return the resources that a group's latest rejections have named."""
+        group = self._groups.get(namespace, {}).get(demand)
+        if group is None:
+            return frozenset()
+        since_s = group.rejected_s - _LACKING_SECONDS
+        return frozenset(resource for resource, lacked_s in group.lacked_s.items() if lacked_s >= since_s)
+
     def add_behind(self, ticket: Ticket, demand: QuotaDemand) -> None:
         """Queue a Sandbox behind the groups that must try first, and retry those."""
         blocker, outdated = self._look_ahead(ticket, demand)
@@ -146,6 +158,7 @@ class QuotaQueues:
         now_s = self._now_s()
         group.message = message
         group.rejected_s = now_s
+        group.lacked_s |= dict.fromkeys(lacking_resources(message), now_s)
         if group.recount_at_s is None:
             group.is_due = False
         elif now_s < group.recount_at_s:
