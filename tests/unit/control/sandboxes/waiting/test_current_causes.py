@@ -190,6 +190,41 @@ async def test_view_tells_apart_two_causes_in_one_namespace_but_not_two_sizes(vi
         assert "request less CPU" in size
 
 
+def with_selector(key, value):
+    return a_spec() | {"placement": {"nodeSelector": {key: value}}}
+
+
+def with_affinity(key, value):
+    term = {"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]}
+    affinity = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}
+    return {"podTemplate": {"spec": {"containers": [{"name": "main", "image": "busybox"}], "affinity": affinity}}}
+
+
+@VIEWS
+@pytest.mark.parametrize("selecting", [with_selector, with_affinity])
+@in_virtual_time
+async def test_view_tells_a_mistyped_label_from_that_of_a_cordoned_node_and_shows_no_value(view, selecting):
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.add_node("b")
+        add_label(cluster, "b")
+        cluster.cordon("b")
+        await asyncio.sleep(1)
+        cluster.submit("team", "key", selecting("dsik", "ssd"))
+        cluster.submit("team", "value", selecting("disk", "sdd"))
+        cluster.submit("team", "right", selecting("disk", "ssd"))
+        await asyncio.sleep(LONG_WAIT_SECONDS)
+
+        lines = view(cluster)
+
+    assert len(lines) == 3
+    text = "\n".join(lines)
+    assert "no node matches its selector for dsik" in text
+    assert "no node matches its selector for disk" in text
+    assert "only unschedulable nodes match its selector for disk: Cordoned" in text
+    assert "ssd" not in text
+
+
 @in_virtual_time
 async def test_standby_quotes_no_message_because_it_cannot_know_which_is_current():
     async with virtual_cluster() as cluster:
