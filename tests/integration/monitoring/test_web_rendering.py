@@ -175,7 +175,7 @@ def test_dashboard_has_landmarks_and_accessible_names_for_screen_readers(
         expect(table.get_by_role("rowheader")).to_have_count(9)
         bar = visitor.row("node-0").get_by_role("img")
         expect(bar).to_have_accessible_name(
-            "20 % of 256 CPU: 40 confirmed, 8 created since, 4 being created; the report says 40"
+            "19 % of 256 CPU: 40 confirmed, 8 created since, 4 being created; the report says 40"
         )
         expect(visitor.row("node-8").get_by_role("img")).to_have_accessible_name(re.compile("no report$"))
         expect(page.locator("#curve")).to_have_accessible_name(re.compile("now 0.050, at most 0.400"))
@@ -334,7 +334,7 @@ def test_dashboard_distinguishes_a_connection_outage_from_an_operator_restart(
         expect(visitor.page.locator("#notice")).to_contain_text("and has restarted.")
 
 
-def test_dashboard_tells_of_a_recent_outage_and_of_the_creates_that_its_figures_include(browser, server):
+def test_dashboard_tells_of_a_recent_outage_and_of_the_creates_that_its_bars_include(browser, server):
     moment = a_snapshot(a_row("node-1", creating=7))
     times = {"beganAt": "2026-11-30T12:00:00+00:00", "endedAt": "2026-11-30T12:00:45+00:00"}
     server.show(moment | {"recentOutage": times})
@@ -342,7 +342,7 @@ def test_dashboard_tells_of_a_recent_outage_and_of_the_creates_that_its_figures_
     with visit(browser, server.url, timezone_id="UTC") as visitor:
         notice = visitor.page.locator("#recent-outage")
         expect(notice).to_contain_text("could not reach the API server from 12:00:00 to 12:00:45.")
-        visitor.shows_figure("creating", "CPU held and memory reserved include 7 Pods being created")
+        visitor.shows_figure("creating", "Only the bars include 7 Pods being created")
         visitor.screenshot("recent-outage")
 
         server.show(a_snapshot(a_row("node-1")))

@@ -38,7 +38,7 @@ const sumOfNodes = field => nodes.reduce((sum, n) => sum + n[field], 0);
 function read(table) {
   return table.rows.map(values => {
     const n = Object.fromEntries(table.fields.map((field, i) => [field, values[i]]));
-    n.limit = n.cpu * n.overcommit_percent / 100; n.held = n.confirmed + n.unconfirmed + n.in_progress;
+    n.limit = n.cpu * n.overcommit_percent / 100; n.held = n.confirmed + n.unconfirmed;  // A create in progress may still be refused.
     n.share = n.limit ? n.held / n.limit : 0;
     n.open = n.dedicated || OPEN.has(n.schedulable);
     [n.state, n.tone] = STATES[n.schedulable] || [n.schedulable, "warn"];
@@ -54,7 +54,7 @@ const ORDERS = {
 };
 function scaleEnd(list) {
   if ($("scale").value === "whole") return 1;
-  const most = list.reduce((m, n) => n.limit ? Math.max(m, Math.max(n.held, n.reported || 0, n.used || 0) / n.limit) : m, 0);
+  const most = list.reduce((m, n) => n.limit ? Math.max(m, Math.max(n.held + n.in_progress, n.reported || 0, n.used || 0) / n.limit) : m, 0);
   if ($("scale").value === "auto" && most >= WHOLE_SCALE_FROM) return 1;
   return most > 0 ? nice(most) : 1;
 }
@@ -276,7 +276,7 @@ function recentOutageText({beganAt, endedAt}) {
 function drawHeld() {
   const held = sumOfNodes("held"), all = sumOfNodes("limit"), creating = sumOfNodes("creating");
   put($("held"), totalCores(held)); put($("limit"), all ? `${percent(held / all)} of ${totalCores(all)}` : "");
-  put($("creating"), creating ? `CPU held and memory reserved include ${plural(creating, "Pod")} being ${verb()}` : "");
+  put($("creating"), creating ? `Only the bars include ${plural(creating, "Pod")} being ${verb()}` : "");
 }
 function noDecisionsText({process, totals}) {
   if (process.role === "standby") return "This replica is on standby. Only the leader places Sandboxes.";
@@ -366,6 +366,7 @@ function lost() {
     away = {firstFailedAt: away?.firstFailedAt ?? Date.now(), lastFailedAt: Date.now()};
     $("main").classList.add("away"); document.title = "Sandberth (away)"; noticeEnds = 0;
     $("recent-outage").hidden = true;
+    $("role").hidden = true;  // A process that is gone neither leads nor stands by.
     notice("bad", `${program()} has not responded since ${awayBeginning()}.`);
     drawAge();
   } else notice("bad", "The operator does not answer, or sixteen dashboards are already open.");

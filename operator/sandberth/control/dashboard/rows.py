@@ -18,8 +18,8 @@ class Row(NamedTuple):
     reconciled sum. `reported` is the last report's allocated CPU, which the metrics mode uses. Unlike `confirmed`, it
     includes sandboxes that have ended since.
 
-    `sandboxes`, `starting` and `warm` count only Pods that are known to exist, as kubectl does. While the API server is
-    down, a Sandbox that waits for quota gets no answer to its create, and would otherwise count as placed too.
+    `sandboxes`, `starting`, `warm` and `memory_held` count only Pods that are known to exist, as kubectl does. While
+    the API server is down, a Sandbox that waits for quota gets no answer to its create, and would count as placed too.
     """
 
     name: str
@@ -131,7 +131,7 @@ def _row(node: Node, totals: _CpuTotals, overcommit_percent: int, now_s: float, 
         reported=totals.reported,
         used=account.last_report.used_cpu,
         memory=allocatable.memory_bytes,
-        memory_held=account.reserved_memory(),
+        memory_held=_memory_without(reservations, account),
         memory_used=None if used is None else used.memory_bytes,
         sandboxes=account.sandboxes - reserved_sandboxes + _reported_only_sandboxes(account, pool_uids),
         starting=account.starting - reserved_sandboxes,
@@ -153,6 +153,12 @@ def _reservations_without_pod(account: Account) -> list[Allocation]:
         return []
     allocations = account.allocations.values()
     return [each for each in allocations if each.attempt_id is not None and each.state is AllocationState.RESERVED]
+
+
+def _memory_without(reservations: list[Allocation], account: Account) -> int:
+    size = sum(each.nominal.memory_bytes for each in reservations)
+    request = sum(each.requests.memory_bytes for each in reservations)
+    return account.reserved_memory(added_size=-size, added_request=-request)
 
 
 def _reported_only_sandboxes(account: Account, pool_uids: Container[str]) -> int:

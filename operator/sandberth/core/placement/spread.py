@@ -22,10 +22,14 @@ class Spread(NamedTuple):
 
 
 def cpu_spread(nodes: Iterable[Node], parameters: Parameters) -> Spread:
-    """Compare the CPU that the nodes hold, as a share of their overcommitted capacity."""
+    """Compare the CPU that the nodes hold, as a share of their overcommitted capacity.
+
+    Creates in progress do not count. Under a full quota, each retry would otherwise make the figure jump.
+    """
 
     def held_share(node: Node) -> float:
-        return node.account.reconciled.cpu_millicores / node.overcommitted_cpu(parameters.overcommit_percent)
+        held = node.account.reconciled - node.account.optimistic.in_progress
+        return held.cpu_millicores / node.overcommitted_cpu(parameters.overcommit_percent)
 
     return spread_of(nodes, parameters, held_share)
 
@@ -37,7 +41,7 @@ def spread_of(nodes: Iterable[Node], parameters: Parameters, load_of: Callable[[
             operating_system = node.facts.labels.get(OS_LABEL, LINUX)
             groups[frozenset(node.facts.taints), operating_system].append(node)
 
-    weights = [sum(node.account.placed.pods for node in group) for group in groups.values()]
+    weights = [sum(map(_created_pods, group)) for group in groups.values()]
     if not any(weights):
         return Spread()
     loads = [[load_of(node) for node in group] for group in groups.values()]
@@ -52,4 +56,8 @@ def _is_compared(node: Node, parameters: Parameters) -> bool:
     if node.unschedulable_reason is not None or node.settings.max_sandboxes == 0:
         return False
     may_be_empty_on_purpose = parameters.target_load_percent > 0 or node.health.is_failing
-    return node.account.placed.pods > 0 or not may_be_empty_on_purpose
+    return _created_pods(node) > 0 or not may_be_empty_on_purpose
+
+
+def _created_pods(node: Node) -> int:
+    return node.account.placed.pods - node.account.optimistic.creates_in_progress

@@ -122,6 +122,52 @@ async def test_sandboxes_whose_creates_get_no_answer_count_only_as_waiting():
         assert (totals["sandboxes"], totals["starting"], totals["waiting"]) == (1, 0, 7)
 
 
+@in_virtual_time
+async def test_figures_do_not_change_while_creates_get_no_answer():
+    async def fail(_body):
+        raise Unreachable("POST", "/api/v1/pods", ConnectionResetError())
+
+    def figures(shown):
+        column = shown["nodes"]["fields"].index("memory_held")
+        return shown["spread"]["cv"], shown["spread"]["maxOverMean"], [row[column] for row in shown["nodes"]["rows"]]
+
+    async with dashboard() as (cluster, snapshot):
+        cluster.add_node("b")
+        cluster.api.quotas["team"] = 1
+        cluster.submit("team", "running", a_spec())
+        await asyncio.sleep(5)
+        cluster.submit("team", "waiting", a_spec())
+        await asyncio.sleep(5)
+        before = figures(snapshot())
+
+        cluster.api.create_pod = fail
+        await asyncio.sleep(45)
+
+        nodes = cluster.leader.state.fleet.nodes.values()
+        assert any(node.account.optimistic.creates_in_progress for node in nodes)
+        assert figures(snapshot()) == before
+
+
+@in_virtual_time
+async def test_waiting_line_stops_blaming_nodes_as_soon_as_they_are_ready_again():
+    async with dashboard() as (cluster, snapshot):
+        cluster.add_other_pod("a", memory="15Gi")
+        await asyncio.sleep(1)
+        for number in range(3):
+            cluster.submit("team", f"box-{number}", a_spec(memory="8Gi"))
+        await asyncio.sleep(30)
+        set_ready(cluster, "a", "Unknown")
+        await asyncio.sleep(1)
+        assert "1 NodeNotReady" in snapshot()["problems"][-1]
+
+        set_ready(cluster, "a", "True")
+        await asyncio.sleep(1)
+
+        (line,) = snapshot()["problems"]
+        assert line.startswith("3 Sandboxes")
+        assert "1 InsufficientMemory" in line
+
+
 @pytest.mark.parametrize("outages", [1, 2])
 @in_virtual_time
 async def test_node_is_blamed_only_if_it_stays_unready_for_a_minute_after_an_outage(outages):

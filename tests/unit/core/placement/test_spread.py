@@ -3,7 +3,7 @@ import pytest
 from sandberth.core.nodes.facts import Taint
 from sandberth.core.placement.spread import Spread, cpu_spread
 from sandberth.flags import Flags
-from tests.support.builders import a_fleet, a_node, a_pod, a_size, hold, settings_of
+from tests.support.builders import a_fleet, a_node, a_pod, a_size, hold, settings_of, some_requests
 
 PLAIN = {}
 CONTROL_PLANE = {"taints": (Taint("node-role.kubernetes.io/control-plane", "", "NoSchedule"),)}
@@ -38,6 +38,17 @@ def test_stray_sandbox_outside_a_dedicated_pool_hardly_counts():
     fleet = fleet_with((PLAIN, 1), (PLAIN, 0), (DEDICATED, 22), (DEDICATED, 22))
 
     assert spread(fleet).cv == pytest.approx(1 / 45)
+
+
+@pytest.mark.parametrize("target_load", [0, 50])
+@pytest.mark.parametrize("sandboxes", [0, 2])
+def test_create_in_progress_does_not_change_the_spread(sandboxes, target_load):
+    fleet = fleet_with((PLAIN, sandboxes), (PLAIN, 0))
+    before = spread(fleet, best_of_k_target_load=target_load)
+
+    fleet.ledger.reserve("box.1", "uid-of-1", a_size(), some_requests(a_size()))
+
+    assert spread(fleet, best_of_k_target_load=target_load) == before
 
 
 def test_other_pods_alone_are_no_imbalance():
