@@ -202,9 +202,11 @@ async def test_kopf_renews_an_expired_plugin_certificate_without_a_401_and_keeps
     monkeypatch.setattr(kopfrunner, "_MIN_LOGIN_SECONDS", 0.9)
     plugin.issue("CN=admin,O=system:masters", expirationTimestamp=PAST)
     sandboxes = Sandboxes(objects, namespace)
-    before = sandboxes.apply("before")
 
     async with running_kopf(cluster_access(plugin.kubeconfig()), stores):
-        await asyncio.to_thread(wait_for, lambda: before in stores.sandboxes and plugin.runs() > 1)
+        before = sandboxes.apply("before")
+        await asyncio.to_thread(wait_for, lambda: before in stores.sandboxes)
+        runs = plugin.runs()
+        await asyncio.to_thread(wait_for, lambda: plugin.runs() > runs)
         after = sandboxes.apply("after")
         await asyncio.to_thread(wait_for, lambda: after in stores.sandboxes)

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -115,6 +116,39 @@ def test_objects_deleted_during_a_watch_outage_are_noticed_after_the_relist(
         "the operator knows that the node has gone",
     )
     assert faulty.is_running()
+
+
+@pytest.mark.parametrize("how", ["410-in-the-stream", "410-as-the-answer"])
+def test_flags_that_change_during_a_watch_outage_apply_after_the_relist(
+    objects: Objects, faulty: Faulty, kubectl: Kubectl, how: str
+) -> None:
+    def sample_size_is(value: str) -> bool:
+        return faulty.metric(f'sandberth_flag{{key="best-of-k-sample-size",value="{value}"}}') == 1
+
+    @contextmanager
+    def outage() -> Iterator[None]:
+        """Hide changes of the flags from the operator's watch, and then let that expire."""
+        faulty.wait_for_watches()
+        faulty.network.silence("configmaps")
+        yield
+        BREAKS[how](faulty)
+
+    flags = (names.FLAGS_CONFIGMAP, "-n", names.NAMESPACE)
+    with outage():
+        objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"data": {"best-of-k-sample-size": "7"}}, names.NAMESPACE)
+    wait_for(lambda: sample_size_is("7"), what="the edit applies")
+
+    with outage():
+        kubectl("delete", "configmap", *flags)
+    wait_for(lambda: sample_size_is("3"), what="the flag is back at its default")
+
+    with outage():
+        kubectl("create", "configmap", *flags, "--from-literal=best-of-k-sample-size=5")
+    wait_for(lambda: sample_size_is("5"), what="the new ConfigMap applies")
+
+    faulty.wait_for_watches()
+    objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"data": None}, names.NAMESPACE)
+    wait_for(lambda: sample_size_is("3"), what="the watch delivers changes again")
 
 
 @pytest.mark.soak

@@ -163,7 +163,7 @@ class Metrics:
         # --- the process ---
         self.healed = counter(
             "sandberth_healed_objects",
-            "Changes that a stream missed and a list found.",
+            "Changes that a stream missed and the periodic resync found.",
             stream=("nodes", "nodecapacities"),
         )
         self.kopf_restarts = counter("sandberth_shell_restarts", "Times that kopf ended and was started again.")
