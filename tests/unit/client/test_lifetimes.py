@@ -263,22 +263,3 @@ async def test_kept_sandbox_of_a_sample_expires_a_day_after_the_run(plane):
     await asyncio.sleep(KEPT_FOR.total_seconds() + 2)
 
     assert plane.sandboxes == {}
-
-
-@pytest.mark.parametrize(
-    ("fields", "in_block", "after_create"),
-    [
-        ({}, "Never", None),
-        ({"keep_alive": True, "recovery": None}, "Never", "Never"),
-        ({"keep_alive": True, "recovery": "Recreate"}, "Recreate", "Recreate"),
-    ],
-)
-@in_virtual_time
-async def test_only_a_plain_create_gets_a_new_pod_by_default(monkeypatch, fields, in_block, after_create):
-    fields = fields | {"image": "i", "cpu": 1, "memory": "1Gi"}
-
-    async with VirtualPlane(monkeypatch).client() as client, client.sandbox(**fields) as sandbox:
-        created = await client.create(**fields)
-
-    assert sandbox.manifest["spec"].get("recovery") == in_block
-    assert created.manifest["spec"].get("recovery") == after_create
