@@ -8,9 +8,9 @@ RIGHT = "a, b = map(int, input().split()); print(a * b)"
 
 
 def grader_of_the_guide(folder="/tmp"):
-    """Return the function `grade`, which writes its program to `folder`."""
+    """Return the function `grade`, which writes its files to `folder`."""
     section = PAGE.read_text().partition("## Grade programs")[2]
     example = section.partition("```python\n")[2].partition("```")[0]
     names = {"client": SimpleNamespace(map=lambda *_, **__: []), "programs": []}
-    exec(example.replace('"/tmp/', f'"{folder}/'), names)
+    exec(example.replace("/tmp/", f"{folder}/"), names)
     return names["grade"]
