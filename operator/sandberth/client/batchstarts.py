@@ -17,6 +17,7 @@ from sandberth.client.tasks import cancel
 from sandberth.client.waitingroom import StartTimeoutError, Wait, WaitingRoom
 from sandberth.core.errors import SandberthError
 from sandberth.core.wording import one_line
+from sandberth.kube.api import clock
 from sandberth.kube.names import PlacedReason
 
 if TYPE_CHECKING:
@@ -76,15 +77,14 @@ class BatchStarts(WaitingRoom):
             yield sandbox
 
     async def _wait_until_ready(self, sandbox: AsyncSandbox, wait: Wait, placed_within: float | None) -> None:
-        loop_time = asyncio.get_running_loop().time
-        counted_until = loop_time()
+        counted_until = clock.now()
         waiting = asyncio.create_task(sandbox.wait(timeout=None, placed_within=placed_within))
         try:
             while True:
                 await asyncio.wait([waiting], timeout=wait.within_timeout(_POLL_SECONDS))
                 if waiting.done():
                     break
-                seconds = loop_time() - counted_until
+                seconds = clock.now() - counted_until
                 counted_until += seconds
                 await wait.count_status(seconds, sandbox)
             await waiting

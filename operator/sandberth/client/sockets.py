@@ -13,6 +13,7 @@ from sandberth.client.outages import is_outage
 from sandberth.client.rejections import translate_pod_error
 from sandberth.client.requests import SandboxApi
 from sandberth.core.errors import SandberthError
+from sandberth.kube.api import clock
 from sandberth.kube.api.errors import ApiError, NotConnected, Unreachable
 from sandberth.kube.api.retries import client_pause
 from sandberth.kube.api.websocket import PingingWebSocket
@@ -63,12 +64,11 @@ class Sockets:
             raise SandboxNotRunning(self.namespace, self.name, f"has no running container: {pod.ending}")
         path = f"{pod.path}/{subresource}"
         connection = await self.requests.connection()
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.requests.timeout_seconds
+        deadline = clock.now() + self.requests.timeout_seconds
         failures = 0
         last_error = None
         try:
-            async with asyncio.timeout_at(deadline):
+            async with clock.timeout_at(deadline):
                 while True:
                     try:
                         opening = connection.websocket(path, query, protocols=channels.PROTOCOLS)
@@ -79,7 +79,7 @@ class Sockets:
                             raise self._rejection(error, subresource) from error
                         failures += 1
                         last_error = error
-                        await asyncio.sleep(client_pause(error, failures, deadline - loop.time()))
+                        await asyncio.sleep(client_pause(error, failures, deadline - clock.now()))
                     # Before the next try, check that no other Pod has taken the name during the pause.
                     await self.locator.confirm(pod)
         except TimeoutError as error:

@@ -104,6 +104,23 @@ async def test_delete_does_not_overtake_the_queued_create_of_its_sandbox(monkeyp
     assert "s80" not in plane.sandboxes
 
 
+@pytest.mark.parametrize("call", ["delete", "stop"])
+@in_virtual_time
+async def test_end_of_a_sandbox_does_not_wait_for_a_burst_of_creates(monkeypatch, call):
+    plane = VirtualPlane(monkeypatch, seconds=1)
+    async with plane.client() as client:
+        sandbox = await client.create(keep_alive=True, **FIELDS)
+        plane.faults["create"] = [throttle] * 100
+        creates = create_many(client, 1000)
+        await asyncio.sleep(0.5)
+        began = now()
+
+        await getattr(sandbox, call)()
+
+        assert now() - began < 15  # The burst takes over a minute.
+        await creates
+
+
 @in_virtual_time
 async def test_cancelled_burst_leaves_no_sandbox_behind(monkeypatch):
     plane = VirtualPlane(monkeypatch, seconds=1)

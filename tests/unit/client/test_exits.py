@@ -1,10 +1,17 @@
 """Tests which exit of a container the client takes for the last one, and for the program's own."""
 
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
 import pytest
 
-from sandberth.client import SandboxFailed, endings
+from sandberth.client import SandboxFailed, SandboxNotFound, endings
 from sandberth.client.exits import Exit, exit_of
+from sandberth.client.exitwaiting import wait_for_exit
+from sandberth.client.milestones import Snapshot
+from tests.support.client_objects import a_sandbox
 from tests.support.ended_pods import an_ended_pod, wait_for_exit_of
+from tests.support.virtualtime import in_virtual_time
 
 RESTART_ON_42 = {"restartPolicyRules": [{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]}
 MADE_UP_EXITS = [(255, "Unknown"), (137, "ContainerStatusUnknown")]
@@ -47,6 +54,20 @@ async def test_wait_exit_returns_the_same_code_if_it_is_the_programs_own(code):
     pod = an_ended_pod(code, "Error")
 
     assert await wait_for_exit_of(pod) == Exit(code, "Error", "")
+
+
+@pytest.mark.parametrize("status", [{}, {"phase": "Pending", "observedGeneration": 0}], ids=["none", "the CRD's"])
+@in_virtual_time
+async def test_wait_exit_waits_for_a_sandbox_that_has_no_status_from_the_operator_yet(status):
+    sandbox = Snapshot(a_sandbox() | {"status": status})
+    no_pod = SandboxNotFound("default", "box", "has no Pod")
+    locator = SimpleNamespace(
+        last_read=lambda: sandbox,
+        read_sandbox=AsyncMock(return_value=sandbox),
+        read_pod=AsyncMock(side_effect=[*[no_pod] * 5, an_ended_pod(3, "Error")]),
+    )
+
+    assert await wait_for_exit(locator, None, "main") == Exit(3, "Error", "")
 
 
 async def test_wait_exit_raises_after_exit_code_0_if_the_operator_has_found_the_pod_lost():

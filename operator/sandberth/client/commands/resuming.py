@@ -10,6 +10,7 @@ from sandberth.client.commands.containers import Container
 from sandberth.client.commands.shells import Shell
 from sandberth.client.commands.wrapper import WITHDRAWN, Wrapper
 from sandberth.client.errors import ExecError, ExecInterrupted
+from sandberth.kube.api import clock
 from sandberth.kube.api.retries import backoff_seconds
 
 # A command may print nothing for hours, so a connection that lasts this long counts as progress, as output does.
@@ -73,7 +74,7 @@ class Resumer:
         # Opening a shell needs a command to prepare for, but this one is never run.
         placeholder = Wrapper(Command(("true",), self._container.name))
         self.shell = await self._container.open_shell(placeholder, remaining_seconds)
-        self._connected_at = asyncio.get_running_loop().time()
+        self._connected_at = clock.now()
         script = self._wrapper.follow_script(
             self._own_shell.preparation, self._received_bytes["stdout"], self._received_bytes["stderr"]
         )
@@ -89,7 +90,7 @@ class Resumer:
 
     async def _back_off(self) -> float:
         """Wait until the next attempt is due, and return the seconds that remain for it."""
-        now = asyncio.get_running_loop().time()
+        now = clock.now()
         # This counts from the first lost connection since the last progress.
         reconnect_seconds = self._container.sockets.requests.outages.reconnect_seconds
         was_stable = now - self._connected_at >= _MIN_STABLE_SECONDS

@@ -19,6 +19,7 @@ from typing import Any
 from sandberth.client.logs.position import LogPosition
 from sandberth.client.tasks import cancel
 from sandberth.core.errors import SandberthError
+from sandberth.kube.api import clock
 from sandberth.kube.api.client import Client as Connection
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.retries import backoff_seconds, client_pause
@@ -136,7 +137,7 @@ class FollowedLog:
 
     async def chunks(self) -> AsyncGenerator[bytes]:
         """Yield the log's bytes. Raises LogLost, Unreachable after `retry_seconds` of failures, and ApiError."""
-        worked_at = time.monotonic()
+        worked_at = clock.now()
         failures = 0
         while True:
             # 1. Open a log stream and yield its chunks until it ends.
@@ -145,7 +146,7 @@ class FollowedLog:
                 async for chunk in chunks:
                     yield chunk
             if attempt.has_worked:
-                worked_at = time.monotonic()
+                worked_at = clock.now()
                 failures = 0
             # 2. Stop if the container has ended and all of its log has been delivered.
             is_log_over = await self._record_end_of_stream(attempt)
@@ -155,8 +156,8 @@ class FollowedLog:
             failures += 1
             cause = self._cause_of_end(attempt)
             give_up_at = worked_at + self._retry_seconds
-            pause = client_pause(cause, failures, give_up_at - time.monotonic())
-            if not attempt.has_worked and time.monotonic() + pause > give_up_at:
+            pause = client_pause(cause, failures, give_up_at - clock.now())
+            if not attempt.has_worked and clock.now() + pause > give_up_at:
                 if not self._was_opened:
                     raise cause
                 text = f"the log could not be resumed within {self._retry_seconds:g} s: {cause}"

@@ -9,6 +9,7 @@ from collections import defaultdict
 
 from sandberth.frameworks.evaluations.engine import BuildError, Engine, find_engine
 from sandberth.frameworks.evaluations.plan import Image
+from sandberth.kube.api import clock
 
 _LOOKUPS_AT_ONCE = 8
 _ANSWER_SECONDS = 30.0
@@ -27,7 +28,7 @@ class PrebuiltImages:
         async with self._locks[name]:
             if name not in self._results:
                 try:
-                    async with self._slots, asyncio.timeout(_ANSWER_SECONDS):
+                    async with self._slots, clock.timeout(_ANSWER_SECONDS):
                         self._results[name] = await _look_up(name)
                 except BuildError, OSError, TimeoutError, ValueError:
                     self._results[name] = None

@@ -18,6 +18,8 @@ from typing import Any
 import aiohttp
 from aiohttp import WSCloseCode, WSMessage, WSMsgType
 
+from sandberth.kube.api import clock
+
 PING_SECONDS = 5.0
 # The peer counts as gone after this many ping intervals without a response. A limit on elapsed time would wrongly
 # expire while the local process is suspended.
@@ -70,7 +72,8 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
         while True:
             self._is_receiving = True
             try:
-                message: WSMessage = await super().receive(timeout)
+                async with clock.timeout(timeout):
+                    message: WSMessage = await super().receive()
             finally:
                 self._is_receiving = False
             if self._silent_pings >= _SILENT_PINGS:
