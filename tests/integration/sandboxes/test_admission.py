@@ -163,6 +163,8 @@ def test_api_server_accepts_a_memory_limit_that_is_at_least_the_memory(objects: 
         (_with_resources(memory=2**30, memoryLimit=10**9), "memoryLimit must be at least memory, which is 1073741824"),
         (_with_resources(memoryLimit="4GiB"), "memoryLimit must be a quantity from 1Mi"),
         (a_template_spec() | {"resources": {"memoryLimit": "4Gi"}}, "memoryLimit belongs to image; with podTemplate"),
+        (a_template_spec() | {"resources": {"ephemeralStorage": "1Gi"}}, "ephemeralStorage belongs to image; with"),
+        (a_template_spec() | {"resources": {"extended": {"a.b/c": 1}}}, "extended belongs to image; with podTemplate"),
         (a_template_spec() | {"runtimeClassName": "gvisor"}, "runtimeClassName belongs to image; with podTemplate"),
         (a_template_spec() | {"imagePullPolicy": "Never"}, "imagePullPolicy belongs to image; with podTemplate"),
         (a_template_spec() | {"allowPrivilegeEscalation": True}, "allowPrivilegeEscalation belongs to image; with"),

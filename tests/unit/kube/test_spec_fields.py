@@ -31,7 +31,7 @@ class BesideTemplate(Enum):
     APPLIES = auto()  # It changes the Pod or the choice of its node.
     APPLIES_TO_SANDBOX = auto()  # It governs the Sandbox's life, whatever its Pod is.
     REJECTED = auto()
-    IGNORED = auto()
+    REJECTED_IF_NEW = auto()  # Only admission rejects it, because stored Sandboxes may have it.
 
 
 class Origin(Enum):
@@ -39,7 +39,7 @@ class Origin(Enum):
     GUARDED = auto()  # An annotation makes an older installation reject it (`kube/newfields.py`).
 
 
-APPLIES, APPLIES_TO_SANDBOX, REJECTED, IGNORED = BesideTemplate
+APPLIES, APPLIES_TO_SANDBOX, REJECTED, REJECTED_IF_NEW = BesideTemplate
 ORIGINAL, GUARDED = Origin
 
 
@@ -71,8 +71,8 @@ FIELDS = {
     "resources.minCpu": SpecField(REJECTED, GUARDED, "100m"),
     "resources.memory": SpecField(APPLIES, ORIGINAL, "2Gi"),
     "resources.memoryLimit": SpecField(REJECTED, GUARDED, "4Gi"),
-    "resources.ephemeralStorage": SpecField(IGNORED, ORIGINAL, "1Gi"),
-    "resources.extended": SpecField(IGNORED, ORIGINAL, {"example.com/gpu": 1}),
+    "resources.ephemeralStorage": SpecField(REJECTED_IF_NEW, ORIGINAL, "1Gi"),
+    "resources.extended": SpecField(REJECTED_IF_NEW, ORIGINAL, {"example.com/gpu": 1}),
     "placement.nodeSelector": SpecField(APPLIES, ORIGINAL, {"disk": "fast"}),
     "placement.preferredNode": SpecField(APPLIES, ORIGINAL, "node-a"),
     "placement.architecture": SpecField(APPLIES, ORIGINAL, "arm64"),
@@ -124,12 +124,12 @@ def spec_schema():
 
 def test_every_field_of_the_spec_is_classified():
     assert FIELDS.keys() == paths_in_the_model(), (
-        "add a new field to FIELDS in this file: say whether it applies, is rejected or is ignored beside a "
+        "add a new field to FIELDS in this file: say whether it applies or is rejected beside a "
         'podTemplate, and mark it as GUARDED. See "Add a field" in CONTRIBUTING.md'
     )
 
 
-@pytest.mark.parametrize("path", paths_of(APPLIES, REJECTED, IGNORED))
+@pytest.mark.parametrize("path", paths_of(APPLIES, REJECTED, REJECTED_IF_NEW))
 def test_field_changes_the_pod_of_a_sandbox_with_an_image(path):
     assert has_effect(path, an_image()), f"put {path} into the Pod, in kube/podbuilding/building.py"
 
@@ -165,14 +165,9 @@ def test_rejected_field_is_rejected_by_the_operator_and_by_the_api_server(path):
     assert is_in_crd or is_in_policy, f"reject {path} beside a podTemplate in {POLICY}, like spec.runAs"
 
 
-@pytest.mark.parametrize("path", paths_of(IGNORED))
-def test_ignored_field_says_so_in_its_description(path):
-    schema = spec_schema()
-    for name in path.split("."):
-        schema = schema["properties"][name]
-
+@pytest.mark.parametrize("path", paths_of(REJECTED_IF_NEW))
+def test_stored_sandbox_with_a_field_that_is_now_rejected_keeps_its_pod(path):
     assert not has_effect(path, a_template()), f"{path} has an effect beside a podTemplate, so mark it as APPLIES"
-    assert "Ignored with podTemplate" in schema["description"], f'write "Ignored with podTemplate." in {CRD}'
 
 
 def test_only_released_fields_are_original():

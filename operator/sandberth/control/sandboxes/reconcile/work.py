@@ -125,7 +125,7 @@ def _template_remarks(spec: SandboxSpec) -> list[str]:
     remarks = []
     if spec.pod_template.spec.get("restartPolicy") is None:
         remarks.append(f"{LaterRemark.RESTART_POLICY}, because the template sets none")
-    # The API accepts these two beside a template, so rejecting them would make stored Sandboxes unreadable.
+    # Admission rejects these two beside a template, but Sandboxes that were stored up to 0.17.0 may have them.
     if spec.resources.ephemeral_storage is not None:
         remarks.append(f"{LaterRemark.EPHEMERAL_STORAGE} with podTemplate, so set it in a container's limits")
     if spec.resources.extended:
