@@ -234,6 +234,56 @@ async def test_warm_pods_without_the_check_are_replaced_and_running_sandboxes_st
         assert cluster.pool_condition("team")["reason"] == "Full"
 
 
+class OutdatedCheck(NetworkCheck):
+    """The check of 0.16.0."""
+
+    def add_to(self, pod_spec):
+        super().add_to(pod_spec)
+        pod_spec["initContainers"][0]["command"][-3:] = ["8479", *self.operator_addresses]
+
+
+@pytest.mark.parametrize("recovery", ["Never", "Recreate"])
+@pytest.mark.parametrize("is_checked", [False, True])
+@in_virtual_time
+async def test_stored_pod_with_the_outdated_check_is_replaced_unless_it_has_started(recovery, is_checked):
+    async with virtual_cluster(settings=Settings(trust_network_policies=True)) as cluster:
+        set_up(cluster, "a")
+        api = cluster.api
+        start = api._start
+        create = api.create_pod
+
+        async def create_as_before(body):
+            OutdatedCheck(CHECK.image, CHECK.operator_addresses).add_to(body["spec"])
+            return await create(body)
+
+        cluster.leader.state.networks.check = None
+        api.create_pod = create_as_before
+        cluster.submit("team", "started", CLOSED | {"recovery": recovery})
+        await asyncio.sleep(5)
+        api._start = lambda _: None
+        cluster.submit("team", "unstarted", CLOSED | {"recovery": recovery})
+        await asyncio.sleep(5)
+        if is_checked:  # It now pulls its own image.
+            path = pod_path("team", "unstarted")
+            status = kubelet.status("Pending", kubelet.waiting("PodInitializing"))
+            status["initContainerStatuses"] = [{"name": names.NETWORK_CHECK, "state": {"terminated": {"exitCode": 0}}}]
+            api.store(path, api.objects[path] | {"status": status})
+        assert [pod.is_unchecked and pod.has_network_check for pod in api.pods.values()] == [True, True]
+
+        cluster.stop()
+        api._start = start
+        api.create_pod = create
+        replica = prepare(cluster.new_replica())
+        replica.state.settings = Settings()
+        await cluster.hand_over_to(replica)
+        await asyncio.sleep(10)
+
+        assert cluster.running() == {"started", "unstarted"}
+        assert [pod.name for pod in api.pods.values() if pod.is_unchecked] == ["started"]
+        assert api.pods_created == 3
+        assert not replica.state.fleet.starts.failing()
+
+
 @in_virtual_time
 async def test_closed_sandbox_waits_with_the_cause_while_the_check_cannot_be_built():
     async with virtual_cluster() as cluster:
