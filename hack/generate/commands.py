@@ -10,7 +10,7 @@ from typing import Any
 import typer
 
 from hack.generate.tables import table
-from sandberth.cli.root import app
+from sandberth.cli.commands import build_app
 
 EXAMPLE = re.compile(r"^Example: (.*)$", re.MULTILINE)
 HEADER = ("option", "default", "meaning")
@@ -20,7 +20,7 @@ Row = tuple[str, str, str]
 
 def commands() -> str:
     """Return a Markdown section for each command, with each group before its subcommands."""
-    everything = list(_all("sandberth", typer.main.get_command(app)))
+    everything = list(_all("sandberth", typer.main.get_command(build_app())))
     shared = _shared_rows(command for _, command in everything)
     parts = ["## Shared options", "A command's usage line names those that it takes.", table(HEADER, shared)]
     parts += [part for path, command in everything for part in _section(path, command, shared)]

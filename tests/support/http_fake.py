@@ -58,6 +58,11 @@ class HttpFake:
         self.port = int(self._server.server_address[1])
         self.url = f"{'http' if pair is None else 'https'}://127.0.0.1:{self.port}"
 
+    def require_client_certificate(self, pair: Pair) -> None:
+        context = self._server.socket.context
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.load_verify_locations(pair.certificate)
+
     def serve(self) -> None:
         self._server.serve_forever(poll_interval=0.02)
 

@@ -1,7 +1,10 @@
-"""Helps a test to wait for local processes to end."""
+"""Helps a test to start local processes, and to wait for them to end."""
 
 import asyncio
+import sys
 from pathlib import Path
+
+SANDBERTH = Path(sys.executable).with_name("sandberth")  # The executable that pip has installed.
 
 
 async def until(condition):

@@ -1,19 +1,19 @@
 """`sandberth version`: prints the versions of this command and of the installation in a cluster."""
 
+import asyncio
 from typing import Annotated, Any
-lazy import asyncio
 
 import typer
 
 from sandberth import __version__
 from sandberth.cli.common.output import Column, Output, OutputOption, print_answer
 from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfig, ask
+from sandberth.cli.doctor.checks.installation import Unread, image_of
+from sandberth.cli.doctor.checks.reading import read_programs, read_served_versions
 from sandberth.core.errors import SandberthError
 from sandberth.core.wording import one_line
 from sandberth.kube import names
-lazy from sandberth.cli.doctor.checks.installation import Unread, image_of
-lazy from sandberth.cli.doctor.checks.reading import read_programs, read_served_versions
-lazy from sandberth.kube.api.client import Client
+from sandberth.kube.api.client import Client
 
 _TIMEOUT_SECONDS = 5.0
 _COLUMNS = (Column("WHAT"), Column("VERSION"))

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from typer.testing import CliRunner
 
-from sandberth.cli.root import app
+from sandberth.cli.commands import build_app
 from tests.integration.support.harness import wait_for
 from tests.integration.support.node_group import node_group_in
 from tests.integration.support.pools import Pool, pods_of, settled_pod
@@ -44,7 +44,8 @@ def test_suspended_sandbox_frees_its_capacity_and_is_not_reported_as_waiting(san
         assert [(each["reason"], each["observedGeneration"]) for each in status["conditions"]] == [("Suspended", 2)] * 2
         assert "Suspended" not in faulty.program.metrics()
         where = ["--kubeconfig", str(cluster.kubeconfig), "-n", sandboxes.namespace]
-        assert json.loads(CliRunner().invoke(app, ["explain", "box", "-o", "json", *where]).stdout)["waits"] is False
+        explained = CliRunner().invoke(build_app(), ["explain", "box", "-o", "json", *where])
+        assert json.loads(explained.stdout)["waits"] is False
 
         sandboxes.patch(spec={"stdin": True, "tty": True})
         sandboxes.patch(spec={"suspended": None})

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 from typer.testing import CliRunner
 
-from sandberth.cli import main
+from sandberth.cli.root import run_command_line
 
 
 def run_command(kubeconfig, *arguments, text=None):
@@ -18,7 +18,7 @@ def run_command(kubeconfig, *arguments, text=None):
     argv = ["sandberth", *arguments, "--kubeconfig", str(kubeconfig)]
     with CliRunner().isolation(text) as (stdout, stderr, _), patch.object(sys, "argv", argv):
         with pytest.raises(SystemExit) as ended:
-            main()
+            run_command_line()
         sys.stdout.flush()
         sys.stderr.flush()
         output = (each.getvalue().decode() for each in (stdout, stderr))

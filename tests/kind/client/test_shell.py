@@ -5,7 +5,6 @@ import pty
 import select
 import signal
 import subprocess
-import sys
 import termios
 import time
 from contextlib import ExitStack, closing
@@ -16,6 +15,7 @@ import pytest
 from tests.kind.driver import GREETING, IMAGE, SLEEPING
 from tests.kind.pools import ready_pod
 from tests.kind.volumes import a_claim, local_class, with_claim  # noqa: F401
+from tests.support.processes import SANDBERTH
 
 PLAIN = ("--entrypoint", "", IMAGE)  # Clear the image's entrypoint, which is `sandberth`.
 
@@ -23,7 +23,7 @@ PLAIN = ("--entrypoint", "", IMAGE)  # Clear the image's entrypoint, which is `s
 @pytest.fixture
 def start(cluster, namespace):
     def start(command, *arguments, **streams):
-        argv = [sys.executable, "-m", "sandberth", command, "--kubeconfig", cluster.kind.kubeconfig, "-n", namespace]
+        argv = [SANDBERTH, command, "--kubeconfig", cluster.kind.kubeconfig, "-n", namespace]
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | streams
         process = stack.enter_context(subprocess.Popen([*argv, *arguments], **streams))
         stack.callback(process.kill)

@@ -5,7 +5,7 @@ import time
 import pytest
 from typer.testing import CliRunner
 
-from sandberth.cli.root import app
+from sandberth.cli.commands import build_app
 from sandberth.core.nodes.report import DEFAULT_INTERVAL_SECONDS
 from sandberth.core.usage.pod import STEADY_AFTER_SECONDS
 from sandberth.lab.cluster.kubectl import run_kubectl
@@ -59,7 +59,7 @@ def test_sandbox_that_no_instance_type_holds_buys_nothing_and_explain_gives_karp
 
     def explanation() -> str:
         arguments = ["explain", "box", "-n", fleet.name, "--kubeconfig", str(cluster.kubeconfig)]
-        return " ".join(CliRunner().invoke(app, arguments).output.split())
+        return " ".join(CliRunner().invoke(build_app(), arguments).output.split())
 
     wait_for(lambda: "no instance type has enough resources" in explanation(), 60, explanation)
     assert fleet.purchases == {}

@@ -3,7 +3,7 @@ import sys
 
 import pytest
 
-from sandberth.cli import main
+from sandberth.cli.root import run_command_line
 
 
 @pytest.fixture
@@ -13,7 +13,7 @@ def run_in_process(monkeypatch, capfd):
     def run(*arguments):
         monkeypatch.setattr(sys, "argv", ["sandberth", *arguments])
         with pytest.raises(SystemExit) as ended:
-            main()
+            run_command_line()
         return subprocess.CompletedProcess(sys.argv, ended.value.code, *capfd.readouterr())
 
     return run

@@ -1,14 +1,14 @@
 """Tests command completion for shells and for kubectl, each in its own protocol."""
 
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from sandberth.cli.completion import program_name
+from tests.support.processes import SANDBERTH
 
-FOR_KUBECTL = "from sandberth.cli.root import complete_for_kubectl; complete_for_kubectl()"
+FOR_KUBECTL = SANDBERTH.with_name("kubectl_complete-sandberth")
 TRY = """
 source "$1"; shift
 COMP_WORDS=("$@"); COMP_CWORD=$(( $# - 1 ))
@@ -22,17 +22,8 @@ printf '%s\\n' "${COMPREPLY[@]}"
 def bash_script(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return a file with the script that `sandberth completion bash` prints."""
     path = tmp_path_factory.mktemp("completion") / "sandberth.bash"
-    done = subprocess.run([sys.executable, "-m", "sandberth", "completion", "bash"], capture_output=True, check=True)
+    done = subprocess.run([SANDBERTH, "completion", "bash"], capture_output=True, check=True)
     path.write_bytes(done.stdout)
-    return path
-
-
-@pytest.fixture(scope="module")
-def command(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return a `sandberth` executable, because shell completion needs a command that is a single word."""
-    path = tmp_path_factory.mktemp("bin") / "sandberth"
-    path.write_text(f"#!{sys.executable}\nfrom sandberth.cli import main\nmain()\n")
-    path.chmod(0o755)
     return path
 
 
@@ -52,9 +43,9 @@ def command(tmp_path_factory: pytest.TempPathFactory) -> Path:
     ],
 )
 def test_bash_completes_commands_options_flags_and_their_values(
-    bash_script: Path, command: Path, words: list[str], offered: list[str]
+    bash_script: Path, words: list[str], offered: list[str]
 ) -> None:
-    arguments = ["bash", "--norc", "-c", TRY, str(command), str(bash_script), "sandberth", *words]
+    arguments = ["bash", "--norc", "-c", TRY, str(SANDBERTH), str(bash_script), "sandberth", *words]
 
     done = subprocess.run(arguments, capture_output=True, text=True, check=True, timeout=60)
 
@@ -66,9 +57,7 @@ def test_bash_completes_commands_options_flags_and_their_values(
 def test_zsh_and_fish_completion_scripts_set_an_environment_variable_to_ask_the_cli_for_suggestions(
     shell: str,
 ) -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "sandberth", "completion", shell], capture_output=True, text=True, check=True
-    )
+    done = subprocess.run([SANDBERTH, "completion", shell], capture_output=True, text=True, check=True)
 
     assert f"_SANDBERTH_COMPLETE=complete_{shell}" in done.stdout
 
@@ -90,9 +79,7 @@ def test_zsh_and_fish_completion_scripts_set_an_environment_variable_to_ask_the_
 def test_kubectl_plugin_completion_prints_the_suggestions_and_then_the_shell_completion_directive(
     words: list[str], offered: list[str], directive: str
 ) -> None:
-    done = subprocess.run(
-        [sys.executable, "-c", FOR_KUBECTL, *words], capture_output=True, text=True, check=True, timeout=60
-    )
+    done = subprocess.run([FOR_KUBECTL, *words], capture_output=True, text=True, check=True, timeout=60)
 
     *values, last = done.stdout.splitlines()
     assert [value.partition("\t")[0] for value in values] == offered

@@ -16,15 +16,14 @@ import typer
 from typer.main import get_command
 
 from sandberth import __version__
+from sandberth.cli.commands import build_app
 from sandberth.cli.components.operator import lease_seconds
-from sandberth.cli.root import app
 from sandberth.cli.sandboxes.listing import name_of
+from tests.support.processes import SANDBERTH
 
 
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "sandberth", *arguments], capture_output=True, text=True, check=False, timeout=60
-    )
+    return subprocess.run([SANDBERTH, *arguments], capture_output=True, text=True, check=False, timeout=60)
 
 
 @pytest.mark.parametrize(
@@ -132,7 +131,7 @@ def test_missing_kubeconfig_prints_one_error_line_and_exits_with_1(command: str)
     assert "/nowhere/kubeconfig" in result.stderr
 
 
-ROOT_COMMAND = get_command(app)
+ROOT_COMMAND = get_command(build_app())
 
 
 def commands(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
@@ -182,7 +181,8 @@ def test_version_command_and_option_print_the_package_version() -> None:
 
 def test_cli_output_escapes_characters_that_the_locale_cannot_encode() -> None:
     print_it = (
-        "import sys, typer; from sandberth.cli import root; root.app = lambda **_: typer.echo('✗ é'); root.main()"
+        "import typer; from sandberth.cli import root\n"
+        "root.build_app = lambda _: lambda **_: typer.echo('✗ é'); root.main()"
     )
     latin = {**os.environ, "PYTHONIOENCODING": "latin-1", "PYTHONUTF8": "0"}
 

@@ -67,11 +67,39 @@ main()
     assert done.stderr.strip() == "[]"
 
 
+@pytest.mark.parametrize(
+    ("command", "mode", "module"),
+    [
+        ("list", "all", "sandboxes.listing"),
+        ("doctor", "all", "doctor.command"),
+        ("simulate", "normal", "lab.simulate"),
+        ("operator", "normal", "components.operator"),
+    ],
+)
 @pytest.mark.slow
-def test_python_client_does_not_import_kopf_or_kubernetes() -> None:
-    done = run_python(f"from sandberth import AsyncClient, Client, SandboxNotPlaced; {LIST_HEAVY}")
+def test_command_loads_no_other_command_and_makes_all_imports_lazy_only_if_that_is_safe(
+    command: str, mode: str, module: str
+) -> None:
+    modules = ("sandboxes.listing", "doctor.command", "lab.simulate", "components.operator")
+    code = f"""
+import atexit, sys
+from sandberth.cli import main
+sys.argv = ["sandberth", "{command}", "--help"]
+loaded = lambda: [name for name in {modules} if "sandberth.cli." + name in sys.modules]
+atexit.register(lambda: print(sys.get_lazy_imports(), *loaded(), file=sys.stderr))
+main()
+"""
 
-    assert done.returncode == 0, done.stderr
+    assert run_python(code).stderr.split() == [mode, module]
+
+
+@pytest.mark.slow
+def test_python_client_neither_imports_kopf_or_kubernetes_nor_makes_imports_lazy() -> None:
+    done = run_python(
+        f"from sandberth import AsyncClient, Client, SandboxNotPlaced; {LIST_HEAVY}; print(sys.get_lazy_imports())"
+    )
+
+    assert done.stdout == "normal\n", done.stderr
     assert done.stderr.strip() == "['aiohttp']"
 
 

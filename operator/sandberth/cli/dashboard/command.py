@@ -1,22 +1,22 @@
 """`sandberth dashboard`: opens the dashboard of the operator or the scheduler in a browser."""
 
 import os
+import webbrowser
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated
-lazy import webbrowser
 
 import typer
 
 from sandberth.cli.common.outcome import interruptible
 from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfig, ask
+from sandberth.cli.dashboard.leaderforward import LeaderForward
 from sandberth.kube import names
-lazy from sandberth.cli.dashboard.leaderforward import LeaderForward
-lazy from sandberth.lab.cluster.kind.cluster import KindCluster
-lazy from sandberth.lab.cluster.local import LocalCluster
-lazy from sandberth.lab.cluster.places import clusters_directory, is_cluster_name
-lazy from sandberth.lab.cluster.services import OPERATOR, SCORES, page_url
+from sandberth.lab.cluster.kind.cluster import KindCluster
+from sandberth.lab.cluster.local import LocalCluster
+from sandberth.lab.cluster.places import clusters_directory, is_cluster_name
+from sandberth.lab.cluster.services import OPERATOR, SCORES, page_url
 
 
 def open_dashboard(

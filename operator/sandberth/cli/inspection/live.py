@@ -9,12 +9,12 @@ import time
 from collections.abc import Callable
 
 import typer
-lazy from rich.console import Console
-lazy from rich.live import Live
-lazy from rich.text import Text
+from rich.console import Console
+from rich.live import Live
+from rich.text import Text
 
+from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.core.errors import SandberthError
-lazy from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 
 
 async def show_live(snapshot: ClusterSnapshot, interval_seconds: float, lines: Callable[[], list[str]]) -> None:

@@ -8,9 +8,9 @@ from pathlib import Path
 import typer
 
 from sandberth.cli.common.question import ask
+from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.core.wording import one_line
-lazy from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
-lazy from sandberth.kube.api.client import Client
+from sandberth.kube.api.client import Client
 
 
 def query_snapshot[T](

@@ -9,21 +9,21 @@ from sandberth.cli.common.checking import checked_by
 from sandberth.cli.common.labels import labels_of
 from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer, table_lines
 from sandberth.cli.common.question import Context, Kubeconfig, OperatorNamespace
+from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
+from sandberth.cli.inspection.analysis.nodes import NodeRow, rows_of
+from sandberth.cli.inspection.live import show_live
 from sandberth.cli.inspection.querying import query_snapshot
+from sandberth.control.dashboard.pools import PoolRow, pool_rows
+from sandberth.control.scheduling.requirements import requirements_of
+from sandberth.core.histogram import bar_length
+from sandberth.core.placement.spread import cpu_spread, spread_of
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
+from sandberth.core.resources import Resources
 from sandberth.core.usage.profiles import CPU
 from sandberth.core.wording import counted, one_line
 from sandberth.kube import names
-lazy from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
-lazy from sandberth.cli.inspection.analysis.nodes import NodeRow, rows_of
-lazy from sandberth.cli.inspection.live import show_live
-lazy from sandberth.control.dashboard.pools import PoolRow, pool_rows
-lazy from sandberth.control.scheduling.requirements import requirements_of
-lazy from sandberth.core.histogram import bar_length
-lazy from sandberth.core.placement.spread import cpu_spread, spread_of
-lazy from sandberth.core.resources import Resources
-lazy from sandberth.kube.manifest import InvalidManifest, sized
-lazy from sandberth.kube.resources.sandbox import Sandbox
+from sandberth.kube.manifest import InvalidManifest, sized
+from sandberth.kube.resources.sandbox import Sandbox
 
 _BAR = 20
 _GIBIBYTE = 2**30  # The table shows all memory in this unit, so that nodes can be compared.

@@ -1,9 +1,9 @@
 """Commands that access an existing Sandbox: `exec`, `logs`, `cp` and `port-forward`."""
 
+import asyncio
 import os
 from contextlib import suppress
 from typing import Annotated
-lazy import asyncio
 
 import typer
 
@@ -13,17 +13,12 @@ from sandberth.cli.common.question import Context, Kubeconfig, Namespace
 from sandberth.cli.sandboxes.arguments import ports_of, remote_of, variables_of
 from sandberth.cli.sandboxes.connected import Container, Name, with_client
 from sandberth.cli.sandboxes.program import Env, Stdin, Tty, usable_tty, workdir_of
+from sandberth.cli.sandboxes.shell.programs import run_command
+from sandberth.cli.sandboxes.shell.refusals import log_refusals, refusals_of
+from sandberth.cli.sandboxes.shell.streams import write_all
+from sandberth.client import AsyncClient
+from sandberth.client.commands.arguments import user_of
 from sandberth.core.errors import SandberthError
-lazy from sandberth.cli.sandboxes.shell.programs import run_command
-lazy from sandberth.cli.sandboxes.shell.refusals import log_refusals, refusals_of
-lazy from sandberth.cli.sandboxes.shell.streams import write_all
-lazy from sandberth.client import AsyncClient
-lazy from sandberth.client.commands.arguments import user_of
-
-
-def _user_of(text: str) -> str:
-    return user_of(text)
-
 
 User = Annotated[
     str | None,
@@ -31,7 +26,7 @@ User = Annotated[
         "--user",
         "-u",
         metavar="USER[:GROUP]",
-        callback=lambda text: text and checked_by(_user_of)(text),
+        callback=lambda text: text and checked_by(user_of)(text),
         help="Name or ID of the user to act as. The container must run as root.",
     ),
 ]

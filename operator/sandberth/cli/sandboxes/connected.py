@@ -1,11 +1,11 @@
 """Runs a CLI command with the Python client. Log messages go to stderr, and a signal cancels the command cleanly."""
 
+import asyncio
 import logging
 import signal
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Annotated
-lazy import asyncio
 
 import typer
 
@@ -13,11 +13,11 @@ from sandberth.cli.common.checking import checked_by
 from sandberth.cli.common.durations import duration_seconds
 from sandberth.cli.common.question import hints
 from sandberth.cli.sandboxes.listing import name_of
+from sandberth.client import AsyncClient
 from sandberth.core.wording import one_line
-lazy from sandberth.client import AsyncClient
-lazy from sandberth.kube import eventloop
-lazy from sandberth.kube.api.kubeconfig import cluster_access
-lazy from sandberth.kube.interrupts import endings
+from sandberth.kube import eventloop
+from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.interrupts import endings
 
 Name = Annotated[
     str,

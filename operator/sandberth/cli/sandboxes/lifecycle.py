@@ -1,8 +1,8 @@
 """The commands `sandberth suspend`, `sandberth resume` and `sandberth delete`."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Annotated
-lazy import asyncio
 
 import typer
 
@@ -10,9 +10,9 @@ from sandberth.cli.common.durations import duration_seconds
 from sandberth.cli.common.question import Context, Kubeconfig, Namespace
 from sandberth.cli.sandboxes.connected import Timeout, with_client
 from sandberth.cli.sandboxes.listing import QUALIFIED, name_of
+from sandberth.cli.sandboxes.shell.waiting import wait_for_start
+from sandberth.client import AsyncClient, AsyncSandbox, SandboxError, SandboxFailed
 from sandberth.core.wording import one_line
-lazy from sandberth.cli.sandboxes.shell.waiting import wait_for_start
-lazy from sandberth.client import AsyncClient, AsyncSandbox, SandboxError, SandboxFailed
 
 Names = Annotated[list[str], typer.Argument(metavar="NAME", help="The Sandboxes: NAME or sandbox/NAME.")]
 

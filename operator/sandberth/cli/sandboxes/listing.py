@@ -7,15 +7,15 @@ from typing import Annotated, Any
 import typer
 
 from sandberth.cli.common.amounts import readable_cpu, readable_memory
+from sandberth.cli.common.conditions import condition_of
 from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer
 from sandberth.cli.common.question import AllNamespaces, Context, Kubeconfig, Namespace, ask
-from sandberth.cli.doctor.checks.installation import condition_of
 from sandberth.kube import names
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.listing import list_objects
+from sandberth.kube.api.paths import sandbox_path
 from sandberth.kube.names import ENDING_PHASES, Phase, SandboxCondition
 from sandberth.kube.newfields import MEMORY_LIMIT
-lazy from sandberth.kube.api.client import Client
-lazy from sandberth.kube.api.listing import list_objects
-lazy from sandberth.kube.api.paths import sandbox_path
 
 QUALIFIED = f"sandbox.{names.GROUP}/"  # The prefix of names in `-o name` output, as in kubectl.
 _KINDS = {"sandbox", "sandboxes", f"sandbox.{names.GROUP}", f"sandboxes.{names.GROUP}"}

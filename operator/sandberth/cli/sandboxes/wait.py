@@ -1,9 +1,9 @@
 """`sandberth wait`: returns when Sandboxes are ready, running, finished or deleted, or as soon as one never will be."""
 
+import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
-lazy import asyncio
 
 import typer
 
@@ -13,12 +13,12 @@ from sandberth.cli.sandboxes.connected import Timeout
 from sandberth.cli.sandboxes.goals import Goal, verdict
 from sandberth.cli.sandboxes.listing import QUALIFIED, name_of, state_text
 from sandberth.core.wording import printable
+from sandberth.kube.api.client import Client, decoded
+from sandberth.kube.api.informer import Informer
+from sandberth.kube.api.listing import list_objects
+from sandberth.kube.api.paths import sandbox_path
+from sandberth.kube.api.store import Store, mapping_key
 from sandberth.kube.names import Phase
-lazy from sandberth.kube.api.client import Client, decoded
-lazy from sandberth.kube.api.informer import Informer
-lazy from sandberth.kube.api.listing import list_objects
-lazy from sandberth.kube.api.paths import sandbox_path
-lazy from sandberth.kube.api.store import Store, mapping_key
 
 _SHOWN = 3
 

@@ -4,6 +4,7 @@ Models read objects that the API server has stored, so unknown fields are ignore
 relies on are checked again; sizes of strings and maps are left to the CRDs.
 """
 
+import sys
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Annotated, Any, Literal, Self
@@ -28,11 +29,14 @@ MAX_MESSAGE_LENGTH = 32_768
 INT_OR_STRING = {"x-kubernetes-int-or-string": True}
 ANY_TYPE = {"x-kubernetes-preserve-unknown-fields": True}
 
+# A command with lazy imports uses few of the models, so it builds their validators on first use too.
+_IS_LAZY = sys.get_lazy_imports() == "all"
+
 
 class ApiModel(BaseModel):
     """An immutable part of an API object. Field names are snake_case in Python and camelCase in JSON."""
 
-    model_config = ConfigDict(frozen=True, alias_generator=to_camel, populate_by_name=True)
+    model_config = ConfigDict(frozen=True, alias_generator=to_camel, populate_by_name=True, defer_build=_IS_LAZY)
 
     def to_api(self) -> dict[str, Any]:
         """Return the JSON form with the API's names; absent fields are left out, not null."""

@@ -6,7 +6,6 @@ import os
 import re
 import signal
 import socket
-import sys
 
 import pytest
 from aiohttp import web
@@ -14,6 +13,7 @@ from aiohttp.test_utils import TestServer
 
 from tests.released.outputs import a_kubeconfig
 from tests.support.operator_pods import a_lease, an_operator_pod
+from tests.support.processes import SANDBERTH
 from tests.support.scripted_server import status
 
 ON = ["operator", "--dashboard-port=8090"]
@@ -61,7 +61,7 @@ class Cluster:
         """Start the command with a PATH that has no kubectl."""
         changes = {"PATH": self.folder, "XDG_CACHE_HOME": self.folder, "KUBECONFIG": self.folder / "kubeconfig"}
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "sandberth", "dashboard", "--no-open", *arguments),
+            *(SANDBERTH, "dashboard", "--no-open", *arguments),
             env=os.environ | {name: str(value) for name, value in changes.items()},
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,

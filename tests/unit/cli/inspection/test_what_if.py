@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from sandberth.cli.commands import build_app
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
-from sandberth.cli.root import app
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import node_path
@@ -64,7 +64,7 @@ def nodes_for(name: str) -> set[str]:
     spec = {"image": "python", "resources": {"cpu": "1", "memory": "1Gi"}}
     manifest = {"apiVersion": names.API_VERSION, "kind": "Sandbox", "metadata": {"name": name}, "spec": spec}
     command = "what-if --filename - --count 8 --output name"
-    result = CliRunner().invoke(app, command, input=json.dumps(manifest), catch_exceptions=False)
+    result = CliRunner().invoke(build_app(), command, input=json.dumps(manifest), catch_exceptions=False)
     return set(result.stdout.split())
 
 
@@ -72,7 +72,7 @@ def nodes_for(name: str) -> set[str]:
     ("options", "headline"), [("", "64 of 99 fit (cpu 1, "), ("--min-cpu 1", "16 of 99 fit (cpu 1 with 1 reserved, ")]
 )
 def test_what_if_counts_the_cpu_that_each_sandbox_reserves(options: str, headline: str) -> None:
-    result = CliRunner().invoke(app, f"what-if --memory 1Mi --count 99 {options}", catch_exceptions=False)
+    result = CliRunner().invoke(build_app(), f"what-if --memory 1Mi --count 99 {options}", catch_exceptions=False)
 
     assert result.stdout.startswith(headline)
 

@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from sandberth.cli.commands import build_app
 from sandberth.cli.lab.simulate import ScenarioName
-from sandberth.cli.root import app
 from sandberth.lab.sim.scenarios import SCENARIOS
 
 
 def run(*arguments: str) -> tuple[int, str, str]:
-    answer = CliRunner().invoke(app, ["simulate", *arguments])
+    answer = CliRunner().invoke(build_app(), ["simulate", *arguments])
     return answer.exit_code, answer.stdout, answer.stderr
 
 
@@ -169,7 +169,8 @@ def test_simulate_fails_before_running_if_the_plot_folder_is_missing(tmp_path: P
 def test_simulate_does_not_import_cluster_or_plotting_libraries(arguments: list[str]) -> None:
     unwanted = ("kopf", "kubernetes", "aiohttp", "matplotlib", "cryptography")
     script = (
-        "import sys; from typer.testing import CliRunner; from sandberth.cli.root import app\n"
+        "import sys; from typer.testing import CliRunner; from sandberth.cli.commands import build_app\n"
+        "app = build_app(['simulate'])\n"
         f"answer = CliRunner().invoke(app, {arguments}); assert answer.exit_code == 0, answer.output\n"
         f"print([name for name in {unwanted} if name in sys.modules])"
     )

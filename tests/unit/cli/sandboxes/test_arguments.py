@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from hack.generate.commands import commands
 from sandberth import FileError
-from sandberth.cli.root import app
+from sandberth.cli.commands import build_app
 from sandberth.cli.sandboxes import run
 from sandberth.cli.sandboxes.arguments import copy_of, cpu_of, memory_of, ports_of, remote_of, variables_of
 from sandberth.cli.sandboxes.shell.following import joined
@@ -103,7 +103,7 @@ def test_run_command_separates_its_own_options_from_those_of_the_container_comma
     monkeypatch.setattr(run, "run", lambda _, options: seen.append((" ".join(options.command), options.keep)))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
-    CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+    CliRunner().invoke(build_app(), ["run", *line.split()], catch_exceptions=False)
 
     assert seen == [(command, keep)]
 
@@ -142,7 +142,7 @@ def test_run_command_separates_its_own_options_from_those_of_the_container_comma
 )
 def test_run_exec_and_cp_reject_invalid_usage_before_any_request(line, cause):
     with pytest.raises(typer.BadParameter, match=cause):
-        app([line.split()[0], "--kubeconfig", os.devnull, *line.split()[1:]], standalone_mode=False)
+        build_app()([line.split()[0], "--kubeconfig", os.devnull, *line.split()[1:]], standalone_mode=False)
 
 
 @pytest.mark.parametrize(("logged", "attached"), [(b"a\nb\n", b"b\n$ "), (b"a\n", b"b\n$ "), (b"", b"a\nb\n$ ")])
@@ -156,7 +156,7 @@ def test_run_command_sets_the_sandbox_user_only_if_the_option_for_it_is_given(mo
     monkeypatch.setattr(run, "run", lambda _, options: seen.append(options.fields.get("run_as")))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
-    CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+    CliRunner().invoke(build_app(), ["run", *line.split()], catch_exceptions=False)
 
     assert seen == [run_as]
 
@@ -169,7 +169,7 @@ def test_run_command_knows_which_option_limits_the_memory(monkeypatch, line, lim
     monkeypatch.setattr(run, "run", lambda _, options: seen.append(options.memory_limit))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
-    CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+    CliRunner().invoke(build_app(), ["run", *line.split()], catch_exceptions=False)
 
     assert seen == [limit]
 
@@ -182,7 +182,7 @@ def test_run_command_sets_a_ttl_in_whole_seconds(monkeypatch, options, seconds):
     monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
-    CliRunner().invoke(app, ["run", *options.split(), "image"], catch_exceptions=False)
+    CliRunner().invoke(build_app(), ["run", *options.split(), "image"], catch_exceptions=False)
 
     assert seen["image"] == "image"
     assert seen.get("ttl_seconds_after_finished") == seconds
@@ -194,7 +194,7 @@ def test_run_command_allows_privilege_escalation_only_on_request(monkeypatch, li
     monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
-    CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+    CliRunner().invoke(build_app(), ["run", *line.split()], catch_exceptions=False)
 
     assert seen["allow_privilege_escalation"] is wanted
 
@@ -213,7 +213,7 @@ def test_run_command_takes_runtime_and_pull_policy_as_kubectl_and_docker_spell_t
     monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
-    CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+    CliRunner().invoke(build_app(), ["run", *line.split()], catch_exceptions=False)
 
     assert (seen.get("runtime_class_name"), seen.get("image_pull_policy")) == wanted
 
@@ -235,7 +235,7 @@ def test_run_command_applies_an_isolation_option_or_warns_that_the_program_gets_
     monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
-    result = CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+    result = CliRunner().invoke(build_app(), ["run", *line.split()], catch_exceptions=False)
 
     assert result.exit_code == 0
     assert seen.get("network") == network
@@ -248,7 +248,9 @@ def test_run_command_passes_each_allowed_host_in_its_stored_spelling(monkeypatch
     monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
 
-    CliRunner().invoke(app, f"run {network} --allow-host PyPI.org. --allow-host *.b.test image", catch_exceptions=False)
+    CliRunner().invoke(
+        build_app(), f"run {network} --allow-host PyPI.org. --allow-host *.b.test image", catch_exceptions=False
+    )
 
     assert seen["allowed_hosts"] == ["pypi.org", "*.b.test"]
 
@@ -287,7 +289,7 @@ def test_run_command_refuses_to_pass_off_the_log_as_data(monkeypatch, streams, *
     outcome = nullcontext() if starts else pytest.raises(typer.BadParameter, match=r"--exec .* 2>&1")
 
     with redirect_stdout(streams[stdout]), redirect_stderr(streams[stderr]), outcome:
-        app(["run", *options.split(), "image", "app"], standalone_mode=False)
+        build_app()(["run", *options.split(), "image", "app"], standalone_mode=False)
 
     assert bool(started) is starts
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from sandberth.cli.root import app
+from sandberth.cli.commands import build_app
 from sandberth.lab.bench import measuring
 from sandberth.lab.bench.parameters import Arrivals, BenchParameters
 from sandberth.lab.bench.plot import save_plot
@@ -45,7 +45,7 @@ def recorded_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[Bench
 
 
 def run(*arguments: str) -> tuple[int, str, str]:
-    answer = CliRunner().invoke(app, ["bench", *arguments])
+    answer = CliRunner().invoke(build_app(), ["bench", *arguments])
     return answer.exit_code, answer.stdout, answer.stderr
 
 
@@ -232,7 +232,8 @@ def test_bench_draws_identical_plots_from_the_same_results(tmp_path: Path) -> No
 def test_bench_help_imports_no_slow_library() -> None:
     slow = ("kopf", "kubernetes", "aiohttp", "matplotlib", "cryptography", "yaml", "uvloop")
     script = (
-        "import sys; from typer.testing import CliRunner; from sandberth.cli.root import app\n"
+        "import sys; from typer.testing import CliRunner; from sandberth.cli.commands import build_app\n"
+        "app = build_app(['bench'])\n"
         "answer = CliRunner().invoke(app, ['bench', '--help']); assert answer.exit_code == 0, answer.output\n"
         f"print([name for name in {slow} if name in sys.modules])"
     )

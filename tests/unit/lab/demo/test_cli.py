@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from sandberth.cli.root import app
+from sandberth.cli.commands import build_app
 from sandberth.lab.demo import runner
 from sandberth.lab.demo.parameters import DemoParameters
 from sandberth.lab.demo.plot import save_plot
@@ -33,7 +33,7 @@ def recorded_runs(monkeypatch: pytest.MonkeyPatch) -> list[DemoParameters]:
 
 
 def run(*arguments: str) -> tuple[int, str, str]:
-    answer = CliRunner().invoke(app, ["demo", *arguments])
+    answer = CliRunner().invoke(build_app(), ["demo", *arguments])
     return answer.exit_code, answer.stdout, answer.stderr
 
 
@@ -108,7 +108,8 @@ def test_demo_plot_is_identical_for_identical_results(tmp_path: Path) -> None:
 def test_demo_help_imports_no_slow_library() -> None:
     slow = ("kopf", "kubernetes", "aiohttp", "matplotlib", "cryptography", "yaml")
     script = (
-        "import sys; from typer.testing import CliRunner; from sandberth.cli.root import app\n"
+        "import sys; from typer.testing import CliRunner; from sandberth.cli.commands import build_app\n"
+        "app = build_app(['demo'])\n"
         "answer = CliRunner().invoke(app, ['demo', '--help']); assert answer.exit_code == 0, answer.output\n"
         f"print([name for name in {slow} if name in sys.modules])"
     )

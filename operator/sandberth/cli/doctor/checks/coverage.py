@@ -4,8 +4,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 
+from sandberth.cli.common.conditions import condition_of
 from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warning
-from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
+from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, instant
 from sandberth.cli.doctor.checks.objects import skipped
 from sandberth.cli.doctor.checks.sandboxpods import last_attempt
 from sandberth.core.nodes.constraints import Constraints, PodToleration

@@ -6,8 +6,9 @@ from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
+from sandberth.cli.common.conditions import condition_of
 from sandberth.cli.doctor.checks.finding import Finding, Severity, ok, some
-from sandberth.cli.doctor.checks.installation import Object, condition_of
+from sandberth.cli.doctor.checks.installation import Object
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, PodToleration
 from sandberth.core.nodes.facts import Taint

@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 from datetime import datetime
 
+from sandberth.cli.common.conditions import condition_of
 from sandberth.cli.doctor.checks.finding import Finding, some, warning
-from sandberth.cli.doctor.checks.installation import Installation, Object, SandboxPod, Unread, condition_of, instant
+from sandberth.cli.doctor.checks.installation import Installation, Object, SandboxPod, Unread, instant
 from sandberth.cli.doctor.checks.objects import skipped
 from sandberth.cli.doctor.checks.sandboxpods import sandboxes_with_pods
 from sandberth.core.wording import counted

@@ -7,8 +7,9 @@ are unclaimed warm Pods. It leaves the others alone, because they may hold someb
 from collections import defaultdict
 from collections.abc import Iterator
 
+from sandberth.cli.common.conditions import condition_of
 from sandberth.cli.doctor.checks.finding import Finding, some, warning
-from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of
+from sandberth.cli.doctor.checks.installation import Installation, Object, Unread
 from sandberth.cli.doctor.checks.objects import skipped
 from sandberth.core.wording import counted
 from sandberth.kube import names

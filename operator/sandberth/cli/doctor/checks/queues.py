@@ -11,7 +11,8 @@ from datetime import UTC, datetime, timedelta
 
 from pydantic import ValidationError
 
-from sandberth.cli.doctor.checks.installation import Object, condition_of, instant
+from sandberth.cli.common.conditions import condition_of
+from sandberth.cli.doctor.checks.installation import Object, instant
 from sandberth.control.scheduling.quota import quota_demand
 from sandberth.control.telemetry.causes import Cause, cause_of
 from sandberth.kube.names import PlacedReason

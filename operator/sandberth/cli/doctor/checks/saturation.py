@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 from datetime import datetime
 
+from sandberth.cli.common.conditions import condition_of
 from sandberth.cli.doctor.checks.finding import Finding, some, warning
-from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
+from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, instant
 from sandberth.core.wording import counted
 from sandberth.kube.names import NodeCapacityCondition
 

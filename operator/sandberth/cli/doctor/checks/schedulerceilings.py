@@ -6,9 +6,10 @@ from urllib.parse import urlsplit
 
 import yaml
 
+from sandberth.cli.common.conditions import condition_of
 from sandberth.cli.doctor.checks.advice import install_advice
 from sandberth.cli.doctor.checks.finding import Finding, ok, some, warning
-from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of
+from sandberth.cli.doctor.checks.installation import Installation, Object, Unread
 from sandberth.control.extender.reasons import CEILINGS_ARE_OFF, rejections_in
 from sandberth.control.settings import ScoreSettings
 from sandberth.core.wording import counted

@@ -4,9 +4,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 from datetime import datetime
 
+from sandberth.cli.common.conditions import condition_of
 from sandberth.cli.common.fixes import FIXES
 from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warning
-from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
+from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, instant
 from sandberth.cli.doctor.checks.objects import skipped
 from sandberth.cli.doctor.checks.oldpods import held_by_finalizers
 from sandberth.cli.doctor.checks.queues import StoredQueues, has_outdated_status, placed_cause
