@@ -5,7 +5,7 @@ AT_ONCE ?= 50
 
 .PHONY: bench bench-warm bench-warm-kind bench-copy bench-exec bench-inspect bench-scheduler bench-placement \
 	bench-ceilings bench-memory bench-backlog bench-steady bench-gate scale bench-requests bench-decisions \
-	bench-autoscaler bench-lists bench-gateway scale-client
+	bench-autoscaler bench-lists bench-gateway bench-startup scale-client
 
 bench: programs ## compare Sandboxes and plain Pods on 100 simulated nodes: build/bench.json (COUNT=1000, REPEAT=3, AT_ONCE=50, AS=tenant, OPTIONS=--help)
 	$(BIN)/sandberth bench --bed bench --bed-nodes 100 --compare sandbox,pod --count $(COUNT) --cpu 1 --memory 1Gi --burst \
@@ -24,6 +24,9 @@ bench-copy: venv ## compare sandberth cp with kubectl cp, on the cluster of make
 
 bench-exec: venv ## compare exec with the official Python client's, on the cluster of make kind (OPTIONS=--help)
 	$(BIN)/python -m tests.long.bench.commands $(OPTIONS)
+
+bench-startup: venv ## compare the CPU time of list and exec with kubectl's, on the cluster of make kind (OPTIONS=--help)
+	$(BIN)/python -m tests.long.bench.startup $(OPTIONS)
 
 bench-inspect: venv docker frameworks ## 20 Inspect samples at once, with and without reuse of shells, in the kindtest cluster
 	$(BIN)/pytest -q -s tests/long/bench/inspect_samples.py
