@@ -36,3 +36,10 @@ def in_virtual_time(test):
         run_in_virtual_time(test(*arguments, **fixtures))
 
     return run
+
+
+def pause(seconds=600):
+    """Let the running event loop, virtual or not, find that it has not run for so long."""
+    loop = asyncio.get_running_loop()
+    earlier_time = loop.time
+    loop.time = lambda: earlier_time() + seconds

@@ -9,20 +9,13 @@ import pytest
 
 from sandberth import ExecTimeout, SandboxNotPlaced
 from tests.support.processes import until
-from tests.support.virtualtime import in_virtual_time
+from tests.support.virtualtime import in_virtual_time, pause
 from tests.unit.client.local_node import LocalNode, local_sandbox
 from tests.unit.client.virtual_plane import VirtualPlane, now
 
 FIELDS = {"image": "i", "cpu": 1, "memory": "1Gi"}
 GATED = ["sh", "-c", "echo $$ >pid.new; mv pid.new pid; until [ -e go ]; do sleep 0.02; done; echo right"]
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
-
-
-def pause(seconds=600):
-    """Let the event loop find that it has not run for so long."""
-    loop = asyncio.get_running_loop()
-    earlier_time = loop.time
-    loop.time = lambda: earlier_time() + seconds
 
 
 async def wait_for_start(folder):

@@ -13,6 +13,7 @@ from sandberth.cli.sandboxes.connected import Timeout
 from sandberth.cli.sandboxes.goals import Goal, verdict
 from sandberth.cli.sandboxes.listing import QUALIFIED, name_of, state_text
 from sandberth.core.wording import printable
+from sandberth.kube.api import clock
 from sandberth.kube.api.client import Client, decoded
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.listing import list_objects
@@ -96,7 +97,7 @@ async def _wait(client: Client, namespace: str | None, wanted: list[str], goal: 
     store.subscribe(note)
     stream = asyncio.create_task(informer.run())
     try:
-        async with asyncio.timeout(seconds):
+        async with clock.ticking_timeout(seconds):
             await informer.synced()
             while waiting.left:
                 changed.clear()

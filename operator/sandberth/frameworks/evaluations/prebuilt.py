@@ -28,7 +28,7 @@ class PrebuiltImages:
         async with self._locks[name]:
             if name not in self._results:
                 try:
-                    async with self._slots, clock.timeout(_ANSWER_SECONDS):
+                    async with self._slots, clock.ticking_timeout(_ANSWER_SECONDS):
                         self._results[name] = await _look_up(name)
                 except BuildError, OSError, TimeoutError, ValueError:
                     self._results[name] = None

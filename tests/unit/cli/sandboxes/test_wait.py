@@ -10,6 +10,7 @@ from sandberth.cli.sandboxes.goals import Goal
 from sandberth.cli.sandboxes.wait import _wait
 from sandberth.kube.api.client import Client
 from tests.support.scripted_server import document, line, scripted_server
+from tests.support.virtualtime import pause
 
 BOX = {
     "metadata": {"name": "box", "namespace": "team", "uid": "1", "resourceVersion": "7"},
@@ -49,3 +50,16 @@ async def test_wait_command_uses_the_final_phase_of_a_sandbox_deleted_right_afte
         else:
             with pytest.raises(NoAnswer, match="without success"):
                 await _wait(client, "team", ["box"], Goal.FINISHED, 60)
+
+
+async def test_wait_command_reads_an_answer_that_has_arrived_while_it_was_stopped() -> None:
+    async def answer_during_pause(request: web.Request) -> web.StreamResponse:
+        pause()
+        return await document({"metadata": {"resourceVersion": "11"}, "items": []})(request)
+
+    async with scripted_server() as server, Client(server.access) as client:
+        server.answer({"metadata": {"resourceVersion": "10"}, "items": [BOX]})
+        server.requests.append(answer_during_pause)
+        server.watch(b"", then="hang")
+
+        await _wait(client, "team", ["box"], Goal.DELETED, 60)
