@@ -103,10 +103,22 @@ def test_grader_raises_if_the_cluster_fails(outcome, raised):
         grader_of_the_guide()(sandbox, RIGHT)
 
 
-@pytest.mark.parametrize("call", ["write", "read_bytes"])
-def test_grader_raises_if_a_file_call_hangs(call):
+def test_grader_needs_no_call_after_its_command_that_a_leftover_process_could_break():
+    sandbox = Mock()
+
+    def run(*_, **__):
+        sandbox.files = None
+        sandbox.exec = None
+        return ExecResult(("sh",), 0, b"", b"")
+
+    sandbox.exec = run
+
+    assert grader_of_the_guide()(sandbox, "") is False
+
+
+def test_grader_raises_if_a_file_call_hangs():
     sandbox = Mock(exec=Mock(return_value=ExecResult(("sh",), 0, b"", b"")))
-    getattr(sandbox.files, call).side_effect = ExecTimeout(("sh",), 60, killed=True)
+    sandbox.files.write.side_effect = ExecTimeout(("sh",), 60, killed=True)
 
     with pytest.raises(ExecTimeout):
         grader_of_the_guide()(sandbox, RIGHT)
