@@ -23,6 +23,7 @@ async def show_live(snapshot: ClusterSnapshot, interval_seconds: float, lines: C
     If the API server is unreachable, the last known state stays and the last line shows the error.
     """
     gc.enable()
+    gc.set_threshold(20_000)  # Failed refreshes leave garbage, which piles up under the high threshold of the start.
     # Turn off log messages, because the status line below the table shows errors.
     logging.getLogger("sandberth").setLevel(logging.CRITICAL)
     console = Console(highlight=False)
