@@ -67,7 +67,7 @@ async def test_plain_service_with_reserved_cpu_keeps_its_other_settings():
     fields = await created({}, keys, ids="7 8 8")
 
     (container,) = fields["template"]["spec"]["containers"]
-    assert fields.keys() == {"template", "network", "recovery", "keep_alive", "labels", "annotations"}
+    assert fields.keys() == {"template", "network", "keep_alive", "labels", "annotations"}
     assert fields["template"]["spec"]["runtimeClassName"] == "gvisor"
     assert container["env"] == [{"name": "A", "value": "$$(B)"}]
     assert container["resources"]["limits"] == {"cpu": "1", "memory": "4Gi", "nvidia.com/gpu": "1"}
