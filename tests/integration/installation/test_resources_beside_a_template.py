@@ -22,7 +22,9 @@ STORED = TEMPLATE | {"resources": RESOURCES}
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     with released.cluster_of_two_nodes("beside") as cluster:
-        yield UpgradeCluster(cluster, tmp_path_factory.mktemp("beside"))
+        site = UpgradeCluster(cluster, tmp_path_factory.mktemp("beside"))
+        set_policy_action(site, "Deny")  # A new API server needs a moment until it enforces the policy.
+        yield site
 
 
 def refusal_of_new(site, body):
