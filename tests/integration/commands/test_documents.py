@@ -29,7 +29,7 @@ ROOT = Path(__file__).parents[3]
 BLOCK_SECONDS = 300
 # This only shows that the command works. test_demo.py checks its results.
 SMALL_DEMO = "--count 10 --nodes 2 --settings optimistic --no-check"
-START = 'make cluster\neval "$(.venv/bin/sandberth cluster env)"\n'
+START = 'make cluster KUBELETS=kwok\neval "$(.venv/bin/sandberth cluster env)"\n'
 
 
 @dataclass(frozen=True)
