@@ -8,7 +8,7 @@ Where the text explains the numbers, `explained_numbers` picks those that must n
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise, takewhile
+from itertools import dropwhile, pairwise, takewhile
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +23,7 @@ ANY_LINES = "..."
 SCORE_OR_CV = re.compile(r"\b(score|CV) (\d+\.\d+)")
 # These columns of a table with scores depend neither on the time nor on how a tie was broken.
 EXPLAINED_COLUMNS = ("SCORE", "SANDBOXES", "ACCOUNTED", "REPORTED", "UNCONFIRMED")
-# The README starts a cluster, and the tutorial goes on with it.
+# These start their own clusters. The README's part on kind is left to test_first_sandbox.py.
 PAGES_FROM_A_CHECKOUT = ("README.md", "docs/tutorial.md")
 PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/pools.md", "docs/troubleshooting.md")
 # It taints nodes, so test_teams.py runs it on a cluster of its own.
@@ -55,6 +55,20 @@ def blocks(page: Path) -> list[Block]:
         for block in found
         if block["language"] == "sh"
     ]
+
+
+def blocks_without_kind(page: Path) -> list[Block]:
+    """Return the blocks to run that come before `make kind`, or all of them if the page does not call it."""
+    return [block for block in takewhile(_lacks_make_kind, blocks(page)) if block.not_run is None]
+
+
+def blocks_on_kind(page: Path) -> list[Block]:
+    """Return the blocks to run that come after `make kind`."""
+    return [block for block in dropwhile(_lacks_make_kind, blocks(page)) if block.not_run is None]
+
+
+def _lacks_make_kind(block: Block) -> bool:
+    return "make kind" not in block.text.splitlines()
 
 
 def objects(page: Path) -> list[dict[str, Any]]:

@@ -17,7 +17,7 @@ from sandberth.lab.cluster.places import cache_directory
 from tests.support.documents import (
     PAGES_FROM_A_CHECKOUT,
     PAGES_ON_A_CLUSTER,
-    blocks,
+    blocks_without_kind,
     difference,
     explained_numbers,
     objects,
@@ -123,9 +123,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 
 def run_all(shell: Shell, page: str, *, check_numbers: bool = False) -> None:
-    for block in blocks(ROOT / page):
-        if block.not_run is not None:
-            continue
+    for block in blocks_without_kind(ROOT / page):
         place = f"{page}:{block.line}"
         answer = shell.run(block.text)
         assert answer.code == 0, f"{place}: exit code {answer.code}\n{answer.output}\n{answer.errors}"
@@ -137,7 +135,7 @@ def run_all(shell: Shell, page: str, *, check_numbers: bool = False) -> None:
             assert explained_numbers(answer.output) == explained_numbers(block.output), f"{place}:\n{answer.output}"
 
 
-def test_readme_and_then_tutorial_work_on_one_cluster_and_print_the_explained_numbers(shell: Shell) -> None:
+def test_demo_of_the_readme_and_the_tutorial_work_in_a_checkout_and_print_the_explained_numbers(shell: Shell) -> None:
     for page in PAGES_FROM_A_CHECKOUT:
         run_all(shell, page, check_numbers=True)
 

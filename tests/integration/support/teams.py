@@ -1,4 +1,4 @@
-"""A cluster like the README's, on which an administrator and the members of teams follow docs/teams.md."""
+"""A cluster like the tutorial's, on which an administrator and the members of teams follow docs/teams.md."""
 
 import json
 import os

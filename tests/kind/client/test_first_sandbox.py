@@ -1,6 +1,7 @@
-"""Runs the commands of docs/first-sandbox.md. The tests' cluster stands in for that of `make kind`."""
+"""Runs the commands of the README and of docs/first-sandbox.md. The tests' cluster stands in for `make kind`."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -9,9 +10,10 @@ import pytest
 import yaml
 
 from tests.kind.driver import ClusterDriver
-from tests.support.documents import KIND_PAGE, blocks, difference
+from tests.support.documents import KIND_PAGE, blocks_on_kind, difference
 
-PAGE = Path(__file__).parents[3] / KIND_PAGE
+ROOT = Path(__file__).parents[3]
+SAMPLES = ROOT / "manifests/examples/kind/samples.yaml"
 NODE_ON_THE_PAGE = "sandberth-kind-worker"
 BLOCK_SECONDS = 120
 
@@ -29,20 +31,18 @@ def environment(cluster: ClusterDriver, namespace: str, tmp_path: Path) -> dict[
 
 
 def with_node_of_the_page(output: str, workers: list[str]) -> str:
-    for worker in workers:
-        output = output.replace(f" {worker} ", f" {NODE_ON_THE_PAGE} ")
-    return output
+    any_worker = "|".join(map(re.escape, workers))
+    return re.sub(rf"(?:{any_worker})\b", NODE_ON_THE_PAGE, output)
 
 
-def test_commands_of_the_first_page_print_the_documented_output_and_leave_no_sandbox(
-    cluster: ClusterDriver, namespace: str, environment: dict[str, str]
-) -> None:
-    runnable = [block for block in blocks(PAGE) if block.not_run is None]
+def run_page(page: str, cluster: ClusterDriver, environment: dict[str, str]) -> None:
+    runnable = blocks_on_kind(ROOT / page)
     assert runnable
 
     for block in runnable:
         done = subprocess.run(
             ["bash", "-eo", "pipefail", "-c", block.text],
+            cwd=ROOT,
             env=environment,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -51,10 +51,27 @@ def test_commands_of_the_first_page_print_the_documented_output_and_leave_no_san
             timeout=BLOCK_SECONDS,
         )
 
-        place = f"{KIND_PAGE}:{block.line}"
+        place = f"{page}:{block.line}"
         assert done.returncode == 0, f"{place}: exit code {done.returncode}\n{done.stdout}\n{done.stderr}"
         assert block.output is not None, f"{place}: the page shows no output"
         differs = difference(block.output, with_node_of_the_page(done.stdout, cluster.workers))
         assert differs is None, f"{place}: {differs}"
 
+
+def test_commands_of_the_first_page_print_the_documented_output_and_leave_no_sandbox(
+    cluster: ClusterDriver, namespace: str, environment: dict[str, str]
+) -> None:
+    run_page(KIND_PAGE, cluster, environment)
+
     cluster.wait(lambda: not cluster.list("Sandbox", namespace), "no Sandbox is left", namespace=namespace)
+
+
+@pytest.mark.alone
+@pytest.mark.usefixtures("flags")
+def test_commands_of_the_readme_run_a_sandbox_and_turn_accounting_off(
+    cluster: ClusterDriver, namespace: str, environment: dict[str, str]
+) -> None:
+    cluster.kubectl("apply", "--namespace", namespace, "--filename", str(SAMPLES))
+    cluster.kubectl("wait", "--namespace", namespace, "--for=condition=Ready", "sandboxes", "--all", "--timeout=50s")
+
+    run_page("README.md", cluster, environment)
