@@ -89,6 +89,17 @@ async def test_kopf_neither_lists_nor_asks_for_initial_events(server, resync):
     assert resync.lists.empty()
 
 
+async def test_kopf_leaves_no_task_behind_if_it_is_stopped_in_a_burst_of_events(server, resync):
+    nodes = [NODE | {"metadata": NODE["metadata"] | {"uid": str(number)}} for number in range(30)]
+    server.watch(b"".join(line("ADDED", node) for node in nodes), then="hang")
+
+    async with watching_nodes(server, resync) as (_, delivered):
+        await delivered.get()
+
+    (kopf_folder,) = kopf.__path__
+    assert [task for task in asyncio.all_tasks() if kopf_folder in repr(task)] == []
+
+
 @pytest.mark.parametrize(
     "broken",
     [
