@@ -133,3 +133,16 @@ async def local_sandbox(node, *, relayed=False, **client_options):
             process._transport.close()
             await process.wait()
         await server.close()
+
+
+def cut_at(node, marker, *, is_delivered):
+    """Break the connection once, when the client sends a message that contains `marker`."""
+
+    def before_input(data):
+        if marker not in data:
+            return True
+        del node.before_input
+        node.relay.disconnect()
+        return is_delivered
+
+    node.before_input = before_input

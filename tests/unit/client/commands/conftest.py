@@ -8,7 +8,7 @@ import shutil
 
 import pytest
 
-from sandberth.client.commands import wrapper
+from sandberth.client.commands import storage, wrapper
 from tests.unit.client.local_node import LocalNode, local_sandbox
 
 SHELLS = [shell for shell in (["dash"], ["bash", "--posix"]) if shutil.which(shell[0])]
@@ -42,3 +42,11 @@ def node(request, tmp_path, prefer_utilities):
 async def sandbox(node):
     async with local_sandbox(node) as sandbox:
         yield sandbox
+
+
+@pytest.fixture
+def store(tmp_path_factory, monkeypatch):
+    """The only folder in which commands may store their output."""
+    folder = tmp_path_factory.mktemp("store")
+    monkeypatch.setattr(storage, "PLACES", (str(folder),))
+    return folder
