@@ -1,6 +1,7 @@
-"""How the gateway's resolver treats a nameserver that leaves queries unanswered."""
+"""How the gateway's resolver treats a nameserver that leaves queries unanswered. A TimeoutError is an interruption."""
 
 import dns.message
+import dns.rcode
 import dns.rrset
 import pytest
 
@@ -11,36 +12,45 @@ ADDRESS = "203.0.113.10"
 
 
 @pytest.fixture
-def resolver(monkeypatch):
-    """Make a resolver whose nameserver loses the first queries for the name, and may never answer for the root."""
+def look_up(monkeypatch):
+    """Look the name up. `is_answered` gets whether a query is for the root, and how many came before it."""
 
-    def make(*, lost_queries, knows_root):
+    async def run(is_answered, rcode=dns.rcode.NOERROR):
         asked = []
 
         async def ask(_, query):
             name = query.question[0].name.to_text()
             asked.append(name)
-            is_answered = knows_root if name == "." else asked.count(name) > lost_queries
-            if not is_answered:
+            if not is_answered(name == ".", len(asked) - 1):
                 raise TimeoutError
             response = dns.message.make_response(query)
+            response.set_rcode(rcode)
             response.answer.append(dns.rrset.from_text(name, 30, "IN", "A", ADDRESS))
             return response.to_wire()
 
         monkeypatch.setattr(lookups, "_ask", ask)
-        return lookups.Resolver(["10.96.0.10"], is_ipv6=False)
+        try:
+            return await lookups.Resolver(["10.96.0.10"], is_ipv6=False).addresses(NAME, "uid")
+        except OSError as error:
+            return type(error)
 
-    return make
+    return run
 
 
 @pytest.mark.parametrize("lost_queries", [1, 2])
-async def test_lost_query_is_repeated_in_an_air_gapped_cluster(resolver, lost_queries):
-    assert await resolver(lost_queries=lost_queries, knows_root=False).addresses(NAME, "uid") == [ADDRESS]
+async def test_lost_query_is_repeated_in_an_air_gapped_cluster(look_up, lost_queries):
+    assert await look_up(lambda is_root, earlier: not is_root and earlier >= lost_queries) == [ADDRESS]
 
 
-@pytest.mark.parametrize(("knows_root", "error"), [(True, OSError), (False, TimeoutError)])
-async def test_dead_domain_is_told_from_a_silent_nameserver(resolver, knows_root, error):
-    with pytest.raises(error) as caught:
-        await resolver(lost_queries=100, knows_root=knows_root).addresses(NAME, "uid")
+@pytest.mark.parametrize("lost_queries", range(8))
+async def test_outage_is_never_taken_for_a_dead_domain_whenever_it_ends(look_up, lost_queries):
+    assert await look_up(lambda _, earlier: earlier >= lost_queries) in ([ADDRESS], TimeoutError)
 
-    assert caught.type is error
+
+async def test_dead_domain_is_told_from_a_silent_nameserver(look_up):
+    assert await look_up(lambda is_root, _: is_root) is OSError
+    assert await look_up(lambda *_: False) is TimeoutError
+
+
+async def test_nameserver_that_reports_a_failure_is_not_silent(look_up):
+    assert await look_up(lambda is_root, _: not is_root, dns.rcode.SERVFAIL) is OSError
