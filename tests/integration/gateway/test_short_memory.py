@@ -6,7 +6,6 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from itertools import cycle
 
 import pytest
 
@@ -26,7 +25,20 @@ SMALL_BUFFER_BYTES = 32 * 2**10
 STREAMS = 6
 CROWD = range(20, 40)
 # It is short, because long ones would enlarge the process until nothing is left of so small a limit.
-UNFINISHED_REQUEST = f"POST / HTTP/1.1\r\nHost: {HOST}\r\n".encode()
+UNFINISHED_REQUEST = f"POST / HTTP/1.1\r\nHost: {HOST}\r\n"
+# For each line of input, each Sandbox opens two more connections. It is a process of its own: beside the threads of
+# the streams it would be so slow that its first connections expire before the replica is full.
+CROWD_PROGRAM = """
+import contextlib, socket, sys
+request, gateway, *sandboxes = sys.argv[1:]
+streams = []
+for _ in sys.stdin:
+    for address in 2 * sandboxes:
+        with contextlib.suppress(ConnectionError):
+            streams.append(socket.create_connection((gateway, 80), timeout=60, source_address=(address, 0)))
+            streams[-1].sendall(request.encode())
+    print("opened", flush=True)
+"""
 SHED = "sandberth_gateway_shed_connections_total"
 
 
@@ -74,12 +86,12 @@ def whole_streams(bed):
 def crowded(bed, until=lambda: True):
     """Let the crowd open connections that never name a host, until the replica has shed a hundred and `until`."""
     shed_before = bed.metric(SHED)
-    sandboxes = cycle(CROWD)
-    with ExitStack() as stack:
+    command = ["-c", CROWD_PROGRAM, UNFINISHED_REQUEST, bed.address, *map(bed.address_of, CROWD)]
+    with bed.sandboxes.start(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as crowd:
 
         def has_shed_after_more():
-            for _ in range(40):
-                stack.enter_context(bed.connect(80, UNFINISHED_REQUEST, next(sandboxes)))
+            print(file=crowd.stdin, flush=True)
+            assert crowd.stdout.readline() == "opened\n"
             return bed.metric(SHED) >= shed_before + 100 and until()
 
         wait_until(has_shed_after_more)
