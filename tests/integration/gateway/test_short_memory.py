@@ -26,17 +26,18 @@ STREAMS = 6
 CROWD = range(20, 40)
 # It is short, because long ones would enlarge the process until nothing is left of so small a limit.
 UNFINISHED_REQUEST = f"POST / HTTP/1.1\r\nHost: {HOST}\r\n"
-# For each line of input, each Sandbox opens two more connections. It is a process of its own: beside the threads of
-# the streams it would be so slow that its first connections expire before the replica is full.
+# For each line of input, this program opens two more connections from each Sandbox.
+# It needs its own process, because the streams' threads compete for the test's GIL. Beside them it would open only 40
+# connections a second, and the gateway closes each after 30 seconds, so the replica would never be full.
 CROWD_PROGRAM = """
 import contextlib, socket, sys
 request, gateway, *sandboxes = sys.argv[1:]
-streams = []
+connections = []
 for _ in sys.stdin:
     for address in 2 * sandboxes:
         with contextlib.suppress(ConnectionError):
-            streams.append(socket.create_connection((gateway, 80), timeout=60, source_address=(address, 0)))
-            streams[-1].sendall(request.encode())
+            connections.append(socket.create_connection((gateway, 80), timeout=60, source_address=(address, 0)))
+            connections[-1].sendall(request.encode())
     print("opened", flush=True)
 """
 SHED = "sandberth_gateway_shed_connections_total"
