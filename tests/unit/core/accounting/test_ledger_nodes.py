@@ -5,7 +5,7 @@ import pytest
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.resources import ZERO
 from tests.support.builders import GIB, NOW_S, a_pod, a_report, a_size
-from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, reserve
+from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, report, reserve
 
 
 def test_ledger_counts_the_pods_of_an_unknown_node_once_the_node_appears(ledger: Ledger) -> None:
@@ -77,3 +77,39 @@ def test_repeated_node_events_do_not_change_the_held_capacity(ledger: Ledger) ->
     ledger.node_appeared("new-uid", "node-a")
 
     assert held(ledger, "new-uid") == SIZE
+
+
+def test_node_that_appears_again_keeps_its_report(ledger: Ledger) -> None:
+    report(ledger)
+
+    assert ledger.node_appeared(NODE, "node-a").report is not None
+
+
+def test_only_sandboxes_count_among_the_pods_of_unknown_nodes_and_none_is_kept_after_its_end(ledger: Ledger) -> None:
+    pods = [
+        a_pod("box.1", pod_uid="box", node_name="gone"),
+        a_pod("warm.1", pod_uid="warm", node_name="gone"),
+        a_pod(None, pod_uid="other", node_name="gone"),
+        a_pod(None, pod_uid="alone", node_name="also-gone"),
+    ]
+    for pod in pods:
+        ledger.pod_observed(pod)
+    ledger.set_warm("warm.1", warm=True)
+    assert ledger.sandboxes_without_node() == {"gone": 1}
+
+    for pod in pods:
+        ledger.pod_ended(pod.pod_uid, pod.attempt_id, pod.node_name)
+    ledger.node_vanished(NODE)
+
+    assert ledger._without_node == {}
+
+
+@pytest.mark.parametrize("starting", [False, True])
+def test_pod_that_changes_before_its_node_is_known_counts_as_it_was_last_seen(ledger: Ledger, starting: bool) -> None:
+    ledger.pod_observed(a_pod("warm.1", node_name="late"))
+    ledger.replace_attempt(ledger.attempt("warm.1"), a_pod(node_name="late", starting=not starting))
+    ledger.pod_observed(a_pod(node_name="late", starting=starting))
+
+    account = ledger.node_appeared("uid-of-late", "late")
+
+    assert (account.sandboxes, account.starting) == (1, starting)

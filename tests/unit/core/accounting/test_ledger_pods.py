@@ -8,7 +8,7 @@ import pytest
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.resources import ZERO
 from tests.long.prove.sums import verify_sums
-from tests.support.builders import GIB, a_pod, a_size
+from tests.support.builders import GIB, a_pod, a_size, some_requests
 from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
 
 
@@ -472,3 +472,42 @@ def test_sandbox_in_a_node_report_counts_as_load_even_if_a_pod_with_the_same_id_
 
     assert (held(ledger), reconciled(ledger)) == (ZERO, SIZE)
     verify_sums(ledger)
+
+
+def test_copy_of_a_pod_with_its_labels_is_no_second_sandbox(ledger: Ledger) -> None:
+    ledger.pod_observed(a_pod())
+
+    ledger.pod_observed(a_pod(pod_uid="copy"))
+
+    assert ledger.account(NODE).sandboxes == 1
+
+
+@pytest.mark.parametrize(("nominal", "requested"), [(a_size(2000), SIZE), (SIZE, a_size(500))])
+def test_ledger_follows_a_change_of_only_the_size_or_only_the_requests(ledger: Ledger, nominal, requested) -> None:
+    ledger.pod_observed(a_pod())
+
+    ledger.pod_observed(a_pod(nominal=nominal, requests=some_requests(requested)))
+
+    assert (held(ledger), ledger.account(NODE).requested.cpu) == (nominal, requested.cpu_millicores)
+
+
+@pytest.mark.parametrize(("attempt_id", "on_new_node"), [(X, SIZE), (None, ZERO)])
+def test_only_a_sandbox_takes_its_optimistic_load_along_to_another_node(ledger, attempt_id, on_new_node) -> None:
+    ledger.pod_observed(a_pod(attempt_id, node_name="unknown"))
+    ledger.pod_observed(a_pod(attempt_id))
+    report(ledger, 1, X)
+    report(ledger, 1, node_uid=OTHER)
+
+    ledger.pod_observed(a_pod(attempt_id, node_name="node-b"))
+
+    assert (optimistic(ledger), optimistic(ledger, OTHER)) == (SIZE - on_new_node, on_new_node)
+
+
+@pytest.mark.parametrize(("attempt_id", "expected"), [("claimer.1", SIZE), (None, ZERO)])
+def test_pod_that_changes_hands_stays_in_the_optimistic_load_only_as_a_sandbox(ledger, attempt_id, expected) -> None:
+    ledger.pod_observed(a_pod())
+    report(ledger, 1, X)
+
+    ledger.replace_attempt(ledger.attempt(X), a_pod(attempt_id))
+
+    assert (optimistic(ledger), held(ledger)) == (expected, SIZE)

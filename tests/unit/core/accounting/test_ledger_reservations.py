@@ -6,7 +6,7 @@ from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.errors import LedgerError
 from sandberth.core.resources import ZERO
 from tests.support.builders import a_pod, a_size
-from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, report, reserve
+from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, optimistic, report, reserve
 
 
 def test_releasing_a_reservation_frees_exactly_the_reserved_capacity(ledger: Ledger) -> None:
@@ -108,3 +108,59 @@ def test_placement_retried_on_another_node_holds_capacity_only_on_the_new_node(l
 
     assert held(ledger) == ZERO
     assert held(ledger, OTHER) == SIZE
+
+
+def test_response_that_names_another_node_moves_the_reservation_there(ledger: Ledger) -> None:
+    reserve(ledger)
+
+    ledger.create_answered(a_pod(node_name="node-b"), 5)
+
+    assert (held(ledger), held(ledger, OTHER)) == (ZERO, SIZE)
+
+
+def test_each_unanswered_create_holds_its_chosen_node_once_wherever_its_pod_appears(ledger: Ledger) -> None:
+    for name in ("first", "second"):
+        reserve(ledger, f"{name}.1")
+        for node_name in ("unknown", "node-b"):
+            ledger.pod_observed(a_pod(f"{name}.1", pod_uid=name, node_name=node_name))
+    assert held(ledger) == SIZE + SIZE
+
+    ledger.release("first.1")
+    ledger.pod_ended("first", "first.1", "node-b")
+
+    assert (held(ledger), held(ledger, OTHER)) == (SIZE, SIZE)
+
+
+def test_response_releases_the_reservation_if_its_pod_has_been_claimed_meanwhile(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod("claimer.1"))
+
+    ledger.create_answered(a_pod(), 5)
+
+    assert held(ledger) == SIZE
+    assert ledger.attempt(X) is None
+
+
+@pytest.mark.parametrize(("answered_uid", "expected"), [("pod-1", SIZE), ("ended-pod", ZERO), (None, ZERO)])
+def test_early_pod_is_added_optimistically_only_if_the_response_names_it(ledger, answered_uid, expected) -> None:
+    report(ledger)
+    reserve(ledger)
+    ledger.pod_observed(a_pod())
+    ledger.pod_cache_reached(9)
+
+    if answered_uid is None:
+        ledger.release(X)
+    else:
+        ledger.create_answered(a_pod(pod_uid=answered_uid), 5)
+
+    assert (optimistic(ledger), held(ledger)) == (expected, SIZE)
+
+
+def test_late_response_changes_nothing_about_a_pod_that_the_cache_has_shown(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod(nominal=a_size(3000)))
+
+    ledger.create_answered(a_pod(), 5)
+    ledger.pod_cache_reached(9)
+
+    assert held(ledger) == a_size(3000)
