@@ -5,6 +5,9 @@ on:
 permissions: {}
 concurrency: {group: "release-${{ github.ref }}"}
 jobs:
+  tests:
+    uses: ./.github/workflows/ci.yml
+    permissions: {contents: read}
   files:
     name: build the files
     runs-on: ubuntu-24.04
@@ -34,7 +37,7 @@ jobs:
         with: {name: release, path: dist, if-no-files-found: error}
   image:
     name: publish the image
-    needs: files
+    needs: [tests, files]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions: {contents: read, packages: write}

@@ -49,6 +49,7 @@ def sandboxes(objects: Objects, operator: OperatorProgram, namespace: str) -> Sa
     return sandboxes
 
 
+@pytest.mark.smoke
 def test_list_command_shows_sandboxes_with_reasons_and_filters_by_phase_label_and_node(
     sandberth: Command, sandboxes: Sandboxes, namespace: str
 ) -> None:
@@ -77,6 +78,7 @@ def test_list_command_names_the_namespace_when_no_sandbox_matches(
     assert f"there are no Sandboxes that match in namespace {namespace}" in result.stderr
 
 
+@pytest.mark.smoke
 def test_wait_command_succeeds_for_a_ready_sandbox_and_otherwise_says_why_it_failed(
     sandberth: Command, sandboxes: Sandboxes, namespace: str
 ) -> None:
@@ -185,6 +187,7 @@ def severities(result: subprocess.CompletedProcess[str], *checks: str) -> set[st
     return {each["severity"] for check in checks for each in finding(result, check)}
 
 
+@pytest.mark.smoke
 def test_doctor_reports_ok_for_an_unmodified_installation(sandberth: Command) -> None:
     result = sandberth("doctor", "-o", "json")
 

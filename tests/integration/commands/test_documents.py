@@ -23,7 +23,7 @@ from tests.support.documents import (
     objects,
 )
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.smoke]
 
 ROOT = Path(__file__).parents[3]
 BLOCK_SECONDS = 300

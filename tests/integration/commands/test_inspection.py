@@ -162,6 +162,7 @@ def _all_start(node_group: NodeGroup, objects: Objects) -> Counter[str]:
     return node_group.phases()
 
 
+@pytest.mark.smoke
 def test_what_if_command_predicts_how_many_copies_of_a_manifest_fit(
     node_group: NodeGroup, objects: Objects, ask: Ask
 ) -> None:
@@ -189,6 +190,7 @@ def test_what_if_command_predicts_how_many_copies_of_a_manifest_fit(
     )
 
 
+@pytest.mark.smoke
 def test_top_command_shows_the_accounted_resources_and_score_of_each_node(
     node_group: NodeGroup, objects: Objects, operator: OperatorProgram, ask: Ask, flags
 ) -> None:
@@ -238,6 +240,7 @@ def test_explain_command_shows_the_recorded_decision_to_a_user_who_cannot_read_n
     assert "the ClusterRole sandberth-inspector allows it" in result.stdout
 
 
+@pytest.mark.smoke
 def test_explain_command_shows_the_placement_decision_and_why_nodes_were_rejected(
     node_group: NodeGroup, ask: Ask
 ) -> None:

@@ -31,7 +31,7 @@ from tests.integration.support.harness import wait_for
 from tests.integration.support.kopf_task import running_kopf
 from tests.integration.support.sandboxes import Sandboxes
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.smoke]
 
 V1 = "client.authentication.k8s.io/v1"
 PODS = "/api/v1/namespaces/default/pods"

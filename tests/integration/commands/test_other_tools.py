@@ -78,6 +78,7 @@ def test_documented_kustomization_starts_warm_with_its_tag_and_secret(sandboxes,
     assert sandboxes.message("Placed", "agent").startswith("warm start")
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("installed_in", [names.NAMESPACE, "elsewhere"])
 def test_documented_overlay_sets_a_flag_in_the_configmap_that_the_operator_reads(tmp_path, installed_in):
     folder = write_example(ROOT / "docs/configuration.md", tmp_path / "sandberth")
@@ -132,6 +133,7 @@ def backed_up(kubectl, namespace):
     return found
 
 
+@pytest.mark.smoke
 def test_documented_backup_includes_the_flags(kubectl):
     assert f"ConfigMap/{names.FLAGS_CONFIGMAP}" in by_name(backed_up(kubectl, names.NAMESPACE))
 

@@ -33,7 +33,7 @@ from tests.integration.support.applying import SMALL
 from tests.integration.support.harness import Objects, OperatorProgram, wait_for
 from tests.integration.support.sandboxes import KWOK_PREFIX, simulate
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.smoke]
 ROOT = Path(__file__).parents[3]
 
 

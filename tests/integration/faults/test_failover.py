@@ -157,6 +157,7 @@ def test_standby_is_ready_and_exports_the_leaders_counts_but_places_nothing(
     assert all(line.endswith(" 0.0") for line in placed)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("replicas", [LONG_LEASE_SECONDS], indirect=True, ids=["60s"])
 def test_leader_releases_the_lease_on_sigterm_and_the_standby_takes_over_quickly(
     replicas: Replicas, sandboxes: Sandboxes

@@ -83,6 +83,7 @@ def test_operator_recovers_from_broken_watches_without_a_restart(
     assert sandboxes.one_pod_each()
 
 
+@pytest.mark.smoke
 def test_objects_deleted_during_a_watch_outage_are_noticed_after_the_relist(
     sandboxes: Sandboxes, objects: Objects, faulty: Faulty, cluster: LocalCluster
 ) -> None:

@@ -56,6 +56,7 @@ REFUSED = [
 ]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("answer", TRANSIENT)
 def test_pod_create_is_retried_after_transient_errors_and_yields_one_pod(
     sandboxes: Sandboxes, faulty: Faulty, answer: dict[str, object]

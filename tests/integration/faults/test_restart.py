@@ -54,6 +54,7 @@ def test_sigterm_ends_the_operator_quickly_with_exit_code_0(operator: OperatorPr
         operator.restart()
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("how", ["SIGTERM", "SIGKILL"])
 def test_operator_restart_leaves_sandboxes_in_every_phase_unchanged(
     sandboxes: Sandboxes, operator: OperatorProgram, how: str
@@ -82,6 +83,7 @@ def test_operator_restart_leaves_sandboxes_in_every_phase_unchanged(
     assert after == before
 
 
+@pytest.mark.smoke
 def test_operator_catches_up_on_changes_made_while_it_was_down(
     sandboxes: Sandboxes, objects: Objects, operator: OperatorProgram
 ) -> None:

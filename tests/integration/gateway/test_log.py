@@ -4,6 +4,8 @@ import fcntl
 import json
 import subprocess
 
+import pytest
+
 from tests.support.gateway import HOST, client_hello, gateway_bed, request_for, wait_until
 
 HOSTILE_NAMES = [b'a"}\n{"sandbox": "x', b"\x1b[2J.test", b"a\\u0000.test", b"%s%n{0}.test", b"caf\xe9.test"]
@@ -23,6 +25,7 @@ def ask_for_unlisted_names(bed, count):
         assert not bed.look_up(f"{number}.{LONG_DOMAIN}").answer
 
 
+@pytest.mark.smoke
 def test_log_has_one_line_for_each_host_and_each_refusal(bed):
     bed.allow(HOST, "last.model.test", uid="repeating")
 

@@ -46,6 +46,7 @@ def open_ports(policy, pod_labels):
     }
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     "scrapers",
     [[], [{"namespaceSelector": {}}], [{"podSelector": {"matchLabels": PROMETHEUS}}]],

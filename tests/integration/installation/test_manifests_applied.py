@@ -71,6 +71,7 @@ def test_flow_control_applies_to_sandbox_creates_but_not_to_pod_creates(kubectl:
     assert flow_schema(kubectl, pod, "somebody") == "global-default"
 
 
+@pytest.mark.smoke
 def test_reporter_may_write_the_report_of_its_own_node_only(objects: Objects, capacity: str) -> None:
     assert write_status(objects, capacity, REPORT, REPORTER, node=capacity) == ""
     for node in ("another", None):
@@ -99,6 +100,7 @@ def can(kubectl: Kubectl, user: str, *question: str) -> bool:
     return kubectl("auth", "can-i", *question, "--as", user, check=False).stdout.strip() == "yes"
 
 
+@pytest.mark.smoke
 def test_service_accounts_have_the_permissions_they_need_and_no_others(kubectl: Kubectl, namespace: str) -> None:
     allowed = [
         can(kubectl, OPERATOR, "create", "pods", "-n", namespace),
@@ -140,6 +142,7 @@ def test_built_in_view_and_edit_roles_cover_sandboxes(kubectl: Kubectl, namespac
     assert not can(kubectl, "user-edit", "patch", resource, "--subresource", "status", "-n", namespace)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("example", sorted((ROOT / "manifests/examples").glob("*.yaml")), ids=lambda path: path.stem)
 def test_example_manifest_applies_with_strict_validation(kubectl: Kubectl, namespace: str, example: Path) -> None:
     # The flags name their namespace, and are shared with other tests.
@@ -194,6 +197,7 @@ def test_stored_sandbox_has_a_default_recovery_but_no_default_lifetime(kubectl: 
     assert "lifetime" not in stored
 
 
+@pytest.mark.smoke
 def test_kubectl_get_wide_shows_the_columns_of_a_running_sandbox(
     kubectl: Kubectl, namespace: str, operator: OperatorProgram
 ) -> None:

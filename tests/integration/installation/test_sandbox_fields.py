@@ -9,7 +9,7 @@ from tests.integration.support.applying import sandbox_body
 from tests.integration.support.pools import pool_body
 from tests.support.helm import ROOT, kustomize
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.smoke]
 
 OLD = {"name": "old"}
 CONTAINER = {

@@ -37,6 +37,7 @@ def node(node_group: NodeGroup, objects: Objects, operator: OperatorProgram) -> 
     return name
 
 
+@pytest.mark.smoke
 def test_operator_metrics_reflect_the_current_nodes_and_sandboxes(node: str, operator: OperatorProgram) -> None:
     def waiting() -> float | None:
         return value_of(operator.metrics(), "sandberth_sandboxes_waiting", reason="NoEligibleNode")
@@ -94,6 +95,7 @@ def test_sandbox_is_counted_once_in_the_start_time_histogram_and_once_in_the_lif
     wait_for(lambda: counted() == expected, what=lambda: f"starts and lifetimes are {expected}, not {counted()}")
 
 
+@pytest.mark.smoke
 def test_metrics_and_alert_rules_pass_the_promtool_checks(operator: OperatorProgram, tmp_path: Path) -> None:
     rules = tmp_path / "rules.yml"
     rules.write_text(yaml.safe_dump(RULES))
@@ -103,6 +105,7 @@ def test_metrics_and_alert_rules_pass_the_promtool_checks(operator: OperatorProg
     promtool("check", "metrics", text="".join(ours))
 
 
+@pytest.mark.smoke
 def test_prometheus_has_data_for_every_grafana_query_and_every_metric_that_an_alert_uses(
     node: str, operator: OperatorProgram, tmp_path: Path
 ) -> None:

@@ -91,6 +91,7 @@ def wait_until_all_counted(visitor: Visitor, sandboxes: Sandboxes) -> None:
     )
 
 
+@pytest.mark.smoke
 def test_dashboard_updates_live_during_a_burst_and_shows_the_nodes_that_a_placement_compared(
     browser: Browser, dashboard: Dashboard, sandboxes: Sandboxes
 ) -> None:
@@ -192,6 +193,7 @@ def test_dashboard_reconnects_after_an_operator_restart_and_reports_the_restart(
         wait_until_all_counted(visitor, sandboxes)
 
 
+@pytest.mark.smoke
 def test_dashboard_stream_leaks_no_command_env_annotation_or_image_of_a_sandbox(
     dashboard: Dashboard, sandboxes: Sandboxes
 ) -> None:

@@ -13,7 +13,7 @@ from tests.integration.support.harness import Object, Objects, OperatorProgram, 
 from tests.integration.support.manual_reporter import ManualReporter
 from tests.integration.support.node_group import VIEW_SECONDS, NodeGroup, a_sized_template
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.smoke]
 
 
 def _status(node_group: NodeGroup, node: str) -> Object:

@@ -69,6 +69,7 @@ def trigger(program: Program) -> None:
     program.process.send_signal(signal.SIGUSR1)
 
 
+@pytest.mark.smoke
 def test_api_reporter_writes_a_report_for_every_node_repeatedly(
     setup: ReporterSetup, start_reporter: StartReporter
 ) -> None:

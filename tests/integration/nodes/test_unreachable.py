@@ -95,6 +95,7 @@ def test_node_with_flapping_readiness_causes_no_pod_to_be_deleted_or_replaced(
     assert [sandboxes.status(name)["placement"]["attempt"] for name in before] == [1, 1]
 
 
+@pytest.mark.smoke
 def test_sandbox_reports_node_unreachable_when_node_readiness_becomes_unknown(
     sandboxes: Sandboxes, node_group: NodeGroup, objects: Objects, history: History
 ) -> None:

@@ -39,6 +39,7 @@ def admission_adds(objects, namespace, kubectl, tmp_path):
         yield add
 
 
+@pytest.mark.smoke
 @BOTH_PATHS
 def test_sandbox_runs_on_a_tainted_node_if_admission_adds_the_toleration(node_group, admission_adds, spec):
     node = node_group.add_node(taints=[{"key": "example.com/gpu", "effect": "NoSchedule"}])

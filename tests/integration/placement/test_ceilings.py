@@ -28,6 +28,7 @@ def using(cpu="0", memory="1Gi"):
     return {"used": {"cpu": cpu, "memory": memory}, "reportedAt": datetime.now(UTC).isoformat()}
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("accounting", ["true", "false"])
 @pytest.mark.parametrize(
     ("flag", "reason", "high"),

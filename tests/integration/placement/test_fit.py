@@ -8,7 +8,7 @@ from tests.integration.support.applying import an_image_spec
 from tests.integration.support.harness import Objects, wait_for
 from tests.integration.support.node_group import VIEW_SECONDS, NodeGroup, a_sized_template
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.smoke]
 Flags = Callable[..., None]
 
 

@@ -91,6 +91,7 @@ def test_one_namespace_cannot_push_another_off_a_node(cluster, objects, node_gro
         assert other.has_phase("Running")["nodeName"] == bad
 
 
+@pytest.mark.smoke
 def test_mistyped_command_fails_after_three_pods_and_marks_no_node(cluster, objects, node_group):
     nodes = node_group.add_nodes(4)
 

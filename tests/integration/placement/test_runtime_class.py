@@ -27,6 +27,7 @@ def runtime_class(node_group, objects):
     objects.delete("RuntimeClass", name)
 
 
+@pytest.mark.smoke
 def test_sandboxes_go_to_the_nodes_of_their_runtime_class_until_its_overhead_fills_them(node_group, runtime_class):
     node_group.add_node(cpu="1")
     special = node_group.add_node(cpu="1", labels={"runtime": runtime_class}, taints=[TAINT])

@@ -93,6 +93,7 @@ def claiming(name: str = "data") -> Object:
     return a_template_spec(volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": name}}])
 
 
+@pytest.mark.smoke
 def test_wait_for_first_consumer_volume_is_bound_on_the_node_that_the_operator_chose(
     sandboxes: Sandboxes, objects: Objects, storage: str, audit: AuditLog, operator: OperatorProgram
 ) -> None:

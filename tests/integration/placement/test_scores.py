@@ -156,6 +156,7 @@ def one_of(*nodes: str) -> Object:
 # --- load ---
 
 
+@pytest.mark.smoke
 def test_sandberth_scheduler_puts_most_pods_of_the_example_job_on_an_idle_node_rather_than_busy_ones(
     pods: Pods, node_group: NodeGroup, kubectl: Kubectl
 ) -> None:

@@ -19,6 +19,7 @@ def _let_start(node_group: NodeGroup, objects: Objects, name: str) -> None:
     objects.patch("Pod", name, {"metadata": {"annotations": dict.fromkeys(PENDING)}}, node_group.namespace)
 
 
+@pytest.mark.smoke
 def test_unplaceable_sandbox_promptly_reports_how_many_nodes_were_rejected_for_each_reason(
     node_group: NodeGroup,
 ) -> None:
@@ -71,6 +72,7 @@ def test_pending_sandbox_status_is_written_only_once_while_other_pods_are_create
     assert len(writes) == len(waiting), writes
 
 
+@pytest.mark.smoke
 def test_pending_sandbox_runs_when_a_deleted_sandbox_frees_capacity(node_group: NodeGroup) -> None:
     node_group.add_node(memory="1Gi")
     node_group.apply("first")
@@ -146,6 +148,7 @@ def test_sixty_pending_sandboxes_run_as_capacity_frees_up_without_overfilling_th
 # --- the limit on starting Sandboxes ---
 
 
+@pytest.mark.smoke
 def test_starting_limit_flag_caps_how_many_sandboxes_start_on_a_node_at_once(
     node_group: NodeGroup, objects: Objects, flags: Flags
 ) -> None:

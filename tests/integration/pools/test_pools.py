@@ -26,6 +26,7 @@ def on(node_group, memory="1Gi"):
     return an_image_spec("1", memory, placement={"nodeSelector": node_group.selector})
 
 
+@pytest.mark.smoke
 @pytest.mark.versions
 @pytest.mark.parametrize(("start", "patches"), [("AtOnce", 1), ("OnClaim", 2)])
 def test_a_matching_sandbox_gets_a_warm_pod_and_the_pool_refills(sandboxes, audit, start, patches):
@@ -94,6 +95,7 @@ def test_sandbox_that_loses_its_warm_pod_follows_its_recovery_policy(sandboxes, 
     wait_for(lambda: not pods_of(sandboxes, "once"))
 
 
+@pytest.mark.smoke
 @pytest.mark.versions
 def test_kubectl_scales_and_shows_a_pool(objects, namespace, kubectl):
     pool = Pool(objects, namespace)
@@ -106,6 +108,7 @@ def test_kubectl_scales_and_shows_a_pool(objects, namespace, kubectl):
     assert row[:8] == ["pool", "2", "2", "0", "0", "0", "0", "Full"]
 
 
+@pytest.mark.smoke
 def test_outdated_warm_pods_stay_claimable_until_their_replacements_are_ready(sandboxes, objects, namespace):
     pool = Pool(objects, namespace, ready=5).full()
     old = set(pool.pods())
@@ -167,6 +170,7 @@ def test_pool_replaces_expired_warm_pods_and_warns_in_its_status_if_warm_pods_ex
     wait_for(lambda: "needs a command that keeps running" in pool.status().get("message", ""))
 
 
+@pytest.mark.smoke
 def test_warm_pods_are_deleted_to_free_capacity_for_sandboxes_and_other_pods(node_group, objects, namespace):
     node_group.add_node(memory="6Gi")
     pool = Pool(objects, namespace, on(node_group), ready=6).full()
@@ -251,6 +255,7 @@ def test_example_pools_become_ready_with_the_requested_number_of_pods(objects, n
     assert len(objects.list("Pod", namespace)) == sum(example["spec"]["ready"] for example in examples)
 
 
+@pytest.mark.smoke
 @pytest.mark.versions
 def test_admission_policies_limit_which_pods_the_operator_patches_and_which_configmaps_it_creates(
     sandboxes, objects, namespace

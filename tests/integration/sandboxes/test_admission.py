@@ -20,7 +20,7 @@ from tests.integration.support.harness import Object, Objects, wait_for
 from tests.integration.support.pools import pool_body
 from tests.integration.support.stored import schema_disabled
 
-pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.usefixtures("no_operator")]
+pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.usefixtures("no_operator"), pytest.mark.smoke]
 
 IMMUTABLE = "spec: spec is immutable once the Sandbox is placed on a node"
 ADVICE = (

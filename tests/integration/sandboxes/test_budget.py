@@ -11,7 +11,7 @@ from tests.integration.support.harness import AuditLog, Objects, OperatorProgram
 from tests.integration.support.node_group import slow_creates
 from tests.integration.support.sandboxes import Sandboxes, simulate
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.smoke]
 
 COUNT = 200
 # Writes to NodeCapacities grow with the number of nodes, so they do not count as API writes per Sandbox.

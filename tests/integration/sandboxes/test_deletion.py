@@ -61,6 +61,7 @@ def test_sandbox_deleted_while_its_pod_is_being_created_leaves_no_pod(sandboxes:
     wait_for(sandboxes.one_pod_each, what="only the last one's Pod is there")
 
 
+@pytest.mark.smoke
 def test_deleting_a_running_sandbox_deletes_its_pod(sandboxes: Sandboxes) -> None:
     sandboxes.apply()
     ready_pod(sandboxes)

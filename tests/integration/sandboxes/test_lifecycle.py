@@ -212,6 +212,7 @@ def test_shutdown_time_set_on_a_running_sandbox_takes_effect_at_once(sandboxes: 
     assert status["observedGeneration"] == 3
 
 
+@pytest.mark.smoke
 def test_finished_sandbox_is_deleted_when_its_ttl_expires(sandboxes: Sandboxes, history: History) -> None:
     ended = simulate(exit="0", exit_after="200ms")
     sandboxes.apply("at-once", lifetime={"ttlSecondsAfterFinished": 0}, annotations=ended)
@@ -225,6 +226,7 @@ def test_finished_sandbox_is_deleted_when_its_ttl_expires(sandboxes: Sandboxes, 
     assert sandboxes.status("later")["phase"] == "Succeeded"
 
 
+@pytest.mark.smoke
 def test_pod_that_misses_the_start_deadline_fails_its_sandbox_and_is_deleted(sandboxes: Sandboxes) -> None:
     sandboxes.apply(annotations=simulate(pending="true"))
     sandboxes.has_phase("Starting")

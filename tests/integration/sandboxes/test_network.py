@@ -74,6 +74,7 @@ def sandberth(cluster, *arguments, text=None):
     return subprocess.run(command, input=text, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.smoke
 def test_network_policy_is_created_before_the_first_network_isolated_pod_and_reused_by_later_sandboxes(
     sandboxes, client, audit
 ):
@@ -91,6 +92,7 @@ def test_network_policy_is_created_before_the_first_network_isolated_pod_and_reu
     assert [each.resource for each in writes] == ["networkpolicies", "pods", "pods"]
 
 
+@pytest.mark.smoke
 def test_sandbox_gets_internet_access_only_while_its_namespace_allows_it(sandboxes):
     sandboxes.apply(network="Internet")
     message = sandboxes.has_reason("Placed", "InternetNotAllowed")["message"]
@@ -182,6 +184,7 @@ def test_network_of_a_placed_sandbox_can_be_changed_only_after_it_is_suspended(s
     assert network_of(ready_pod(sandboxes)) == "Isolated"
 
 
+@pytest.mark.smoke
 def test_isolated_sandbox_never_claims_a_warm_pod_with_an_open_network(sandboxes, objects, namespace):
     pool = Pool(objects, namespace, freeKeys=["job"]).full()
     refusal(lambda: pool.patch(freeKeys=[names.NETWORK_LABEL]))
@@ -231,6 +234,7 @@ def test_pool_with_internet_access_stays_empty_until_its_namespace_allows_intern
     assert list(map(network_of, pool.full().pods().values())) == ["Internet"]
 
 
+@pytest.mark.smoke
 def test_tenant_can_neither_set_the_network_label_on_a_sandbox_nor_change_it_on_a_pod(sandboxes, objects, namespace):
     labels = {"labels": {names.NETWORK_LABEL: "Internet"}}
     template = {"podTemplate": a_template_spec()["podTemplate"] | {"metadata": labels}}

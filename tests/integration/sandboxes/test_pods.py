@@ -14,7 +14,7 @@ from tests.integration.support.harness import AuditLog, Objects, wait_for
 from tests.integration.support.node_group import NodeGroup, pod_creates
 from tests.support.privileges import ROOT
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.smoke]
 
 
 def test_sandbox_without_a_pod_template_gets_a_pod_with_secure_defaults_and_its_command_env_and_ports(

@@ -25,6 +25,7 @@ def uid_of(item: Object | None) -> str:
     return str((item or {}).get("metadata", {}).get("uid", ""))
 
 
+@pytest.mark.smoke
 def test_manually_deleted_pod_is_replaced_with_the_next_attempt_number(sandboxes: Sandboxes) -> None:
     sandboxes.apply()
     first = ready_pod(sandboxes)
@@ -40,6 +41,7 @@ def test_manually_deleted_pod_is_replaced_with_the_next_attempt_number(sandboxes
     assert sandboxes.one_pod_each()
 
 
+@pytest.mark.smoke
 def test_manually_deleted_pod_fails_a_sandbox_with_recovery_never(sandboxes: Sandboxes) -> None:
     sandboxes.apply(recovery="Never")
     ready_pod(sandboxes)

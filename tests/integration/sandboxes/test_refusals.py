@@ -47,6 +47,7 @@ def creates(audit: AuditLog, since: int, namespace: str) -> int:
     return sum(w.namespace == namespace and w.verb == "create" for w in audit.writes(since))
 
 
+@pytest.mark.smoke
 def test_sandbox_over_quota_reports_the_api_error_and_runs_when_another_pod_is_deleted(
     sandboxes: Sandboxes, objects: Objects, audit: AuditLog
 ) -> None:

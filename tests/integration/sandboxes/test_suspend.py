@@ -27,6 +27,7 @@ def suspend(sandboxes):
     sandboxes.has_reason("Placed", "Suspended")
 
 
+@pytest.mark.smoke
 def test_suspended_sandbox_frees_its_capacity_and_is_not_reported_as_waiting(sandboxes, cluster, faulty):
     with node_group_in(cluster, sandboxes.objects, sandboxes.namespace, faulty.program) as node_group:
         node_group.add_node(memory="1Gi")

@@ -15,7 +15,7 @@ prepared = framework_user.prepared
 user = framework_user.user
 harbor = harbor_user.harbor
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.timeout(300), pytest.mark.smoke]
 
 EVALUATE = """
 from inspect_ai import eval

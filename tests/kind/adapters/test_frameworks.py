@@ -46,6 +46,7 @@ def test_inspect_provider_passes_the_test_suite_of_inspect(user):
     assert set(added) == {"passed"}
 
 
+@pytest.mark.smoke
 @pytest.mark.timeout(900)  # It takes seven minutes under gVisor.
 def test_deepagents_backend_passes_the_test_suite_of_deepagents_apart_from_expected_failures(user):
     public, added = user.suite("deepagents_suite.py")

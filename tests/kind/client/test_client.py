@@ -52,6 +52,7 @@ def sandbox(client: Client) -> Iterator[Sandbox]:
         yield sandbox
 
 
+@pytest.mark.smoke
 def test_exec_returns_stdout_stderr_and_exit_code(sandbox: Sandbox) -> None:
     result = sandbox.exec(["sh", "-c", "echo to $WHOM; echo grumble >&2; exit 3"], env={"WHOM": "the world"})
 
@@ -79,6 +80,7 @@ def test_exec_passes_binary_input_unchanged_and_then_closes_stdin(sandbox: Sandb
     assert sandbox.exec(["head", "-c", "10"], stdin=BINARY).stdout_bytes == BINARY[:10]
 
 
+@pytest.mark.smoke
 def test_exec_timeout_kills_the_command_and_its_children(sandbox: Sandbox) -> None:
     script = "echo begun; sleep 4321 & sleep 4321"
 

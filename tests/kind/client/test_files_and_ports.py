@@ -18,6 +18,7 @@ def sandbox(client):
         yield sandbox
 
 
+@pytest.mark.smoke
 def test_folder_is_unchanged_after_upload_to_a_sandbox_and_download(sandbox, tmp_path):
     source = make_tree(tmp_path / "мои files")
 

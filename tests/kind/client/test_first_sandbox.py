@@ -12,6 +12,8 @@ import yaml
 from tests.kind.driver import ClusterDriver
 from tests.support.documents import KIND_PAGE, blocks_on_kind, difference
 
+pytestmark = pytest.mark.smoke
+
 ROOT = Path(__file__).parents[3]
 SAMPLES = ROOT / "manifests/examples/kind/samples.yaml"
 NODE_ON_THE_PAGE = "sandberth-kind-worker"

@@ -44,6 +44,7 @@ def sandberth(start):
     return run
 
 
+@pytest.mark.smoke
 def test_sandberth_run_returns_the_programs_output_and_exit_code_and_deletes_the_sandbox(sandberth, client):
     script = 'cat; printf "%s|" $$ "$A" "$0"; exit 3'
 

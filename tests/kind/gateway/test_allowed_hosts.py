@@ -29,6 +29,7 @@ URLS = (f"https://{MODEL}/", f"http://{MODEL}/", f"https://{UNLISTED}/")
 ONLY_MODEL = [f"hello from {MODEL}", f"hello from {MODEL}", NO_SUCH_NAME]
 
 
+@pytest.mark.smoke
 def test_warm_restricted_sandbox_reaches_only_its_current_list_and_reports_refusals(cluster, client):
     cluster.kubectl("label", "namespace", client.namespace, RESTRICTED)
     program = ["sh", "-c", f"trap 'exit 0' TERM; {shlex.join(get(*URLS))}; {WAIT_FOR_LOG}; sleep 600 & wait"]

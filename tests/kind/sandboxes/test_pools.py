@@ -27,6 +27,7 @@ def without_host_name(text):
     return sorted(line for line in text.splitlines() if not line.startswith("HOSTNAME="))
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("any_variables", [True, False])
 def test_program_and_exec_see_the_same_environment_variables_after_warm_and_cold_starts(
     cluster, namespace, client, any_variables

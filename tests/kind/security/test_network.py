@@ -96,6 +96,7 @@ def node_reaches(cluster, node, sandbox):
     return cluster.on_node(node, "busybox", "nc", "-w", "2", sandbox.pod_ip, str(PORT), check=False).stdout == "hello"
 
 
+@pytest.mark.smoke
 @pytest.mark.timeout(240)
 def test_closed_sandbox_has_only_the_connections_that_its_network_setting_allows(
     cluster, namespace, client, node_servers
@@ -262,6 +263,7 @@ def test_sandberth_doctor_detects_whether_network_isolation_works(cluster, names
     assert all("reached an open one and was reached" in message for _, message in opened[:2])
 
 
+@pytest.mark.smoke
 @pytest.mark.alone
 @pytest.mark.timeout(240)
 def test_closed_sandbox_fails_before_its_program_runs_if_policies_are_ignored_even_while_the_operator_is_silent(
