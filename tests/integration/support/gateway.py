@@ -13,7 +13,7 @@ from tests.integration.support.harness import Objects
 
 # The feed's port is fixed, so each process of a test run takes a loopback address of its own.
 ADDRESS = "127.64.{}.{}".format(*divmod(os.getpid() % 2**16, 256))
-OPTION = f"--gateway-address={ADDRESS}"
+ADDRESS_OPTION = f"--gateway-address={ADDRESS}"
 
 
 def add_replica_pod(objects: Objects) -> None:

@@ -116,7 +116,9 @@ def main():
         cluster = LocalCluster.up(f"bench-{os.getpid()}", nodes=nodes, audit=False, new=True, cleanup=cleanup)
         services.install(cluster)
         objects = Objects(cluster, folder / "discovery.json")
-        operator = operator_program(cluster, folder, gateway.OPTION, "--allow-internet", "--trust-network-policies")
+        operator = operator_program(
+            cluster, folder, gateway.ADDRESS_OPTION, "--allow-internet", "--trust-network-policies"
+        )
         cleanup.callback(operator.stop)
         operator.restart()
         cleanup.enter_context(gateway.replica_pod(objects))
