@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from itertools import pairwise
-from unittest.mock import Mock, call, create_autospec
+from unittest.mock import AsyncMock, Mock, call, create_autospec
 
 import pytest
 
@@ -84,6 +84,25 @@ async def test_each_deletion_of_a_nodecapacity_with_settings_gives_one_warning()
         "its NodeCapacity was deleted, which has reset maxSandboxes, unschedulable; to undo that: "
         """kubectl patch nodecapacity a --type merge -p '{"spec": {"maxSandboxes": 3, "unschedulable": true}}'"""
     )
+
+
+@in_virtual_time
+async def test_lost_settings_are_reported_even_if_the_successor_is_deleted_too():
+    async with NodeHarness().leading() as harness:
+        await harness.add_node()
+        await harness.set_settings(unschedulable=True)
+        get = harness.api.get
+
+        async def delete_during_the_read(path):
+            harness.api.remove(capacity_path("a"))
+            await asyncio.sleep(0.1)
+            return await get(path)
+
+        harness.api.get = delete_during_the_read
+        harness.api.remove(capacity_path("a"))
+        await asyncio.sleep(1)
+
+        assert [event["reason"] for event in await posted_events(harness.state)] == ["NodeSettingsLost"]
 
 
 @in_virtual_time
@@ -173,6 +192,54 @@ async def test_backoff_of_failed_creates_doubles_and_starts_anew_after_a_success
 
 
 @in_virtual_time
+async def test_throttled_create_sends_nothing_more_for_as_long_as_the_api_server_asks():
+    async with NodeHarness().leading() as harness:
+        harness.api.get = AsyncMock(wraps=harness.api.get)
+        harness.api.refusals = [ApiError(429, "TooManyRequests", "", retry_after_seconds=5)]
+        await harness.add_node()
+        await asyncio.sleep(6)
+
+    first_s, second_s = harness.api.creates_s
+    assert second_s - first_s >= 5
+    harness.api.get.assert_not_called()
+
+
+@in_virtual_time
+async def test_nodecapacity_of_a_former_node_is_replaced_as_soon_as_a_finalizer_lets_it_go():
+    harness = NodeHarness()
+    uid = await harness.add_node()
+    harness.store_capacity("former-node")
+    await asyncio.sleep(1)
+    harness.api.delete_capacity = AsyncMock()
+
+    async with harness.leading():
+        await asyncio.sleep(1.5)
+        harness.api.remove(capacity_path("a"))
+        await asyncio.sleep(0.3)
+
+        assert owner_of(harness.capacity()) == uid
+        harness.api.delete_capacity.assert_awaited_once()
+
+
+@in_virtual_time
+async def test_only_a_new_node_or_a_nodecapacity_of_another_owner_is_queued():
+    harness = NodeHarness()
+    harness.controller.resync()
+    queued = harness.controller.capacities.queue.add = Mock()
+
+    uid = await harness.add_node()
+    harness.store_capacity("former-node")
+    await asyncio.sleep(1)
+    assert queued.call_count == 2
+
+    harness.capacity()["metadata"]["ownerReferences"][0]["uid"] = uid
+    await harness.set_settings()
+    harness.api.store(node_path("a"), harness.api.objects[node_path("a")] | {"spec": {"unschedulable": True}})
+    await asyncio.sleep(1)
+    assert queued.call_count == 2
+
+
+@in_virtual_time
 async def test_creates_for_many_new_nodes_go_out_eight_at_a_time():
     harness = NodeHarness()
     for number in range(12):
@@ -221,6 +288,19 @@ async def test_each_overcommitment_that_looks_like_a_factor_gives_one_warning_on
     assert (first["metadata"]["namespace"], first["reason"], first["count"]) == ("default", "LowOvercommit", 1)
     assert first["message"].startswith("spec.overcommitPercent=4 is in percent")
     assert second["message"].startswith("spec.overcommitPercent=8 is in percent")
+
+
+@in_virtual_time
+async def test_warnings_beyond_the_rate_limit_are_counted():
+    async with NodeHarness().leading() as harness:
+        await harness.add_node()
+        for percent in range(1, 20):
+            await harness.set_settings(overcommitPercent=percent)
+            harness.api.remove(capacity_path("a"))
+            await asyncio.sleep(0.5)
+
+    for reason in ("LowOvercommit", "NodeSettingsLost"):
+        assert harness.state.metrics.events.labels(reason, "left-out")._value.get() > 0
 
 
 def spy_on_status_writer(harness):

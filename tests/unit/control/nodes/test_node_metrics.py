@@ -88,3 +88,9 @@ def test_node_that_is_not_ready_says_so_whatever_its_name():
     shown = scrape(a_fleet(a_node(name, ready=False)), name)
 
     assert (shown["ready"], shown["schedulable"], shown["cpu_saturated"], shown["overcommit_ratio"]) == (0, 0, 0, 4)
+
+
+def test_each_metric_is_a_gauge_with_a_sentence_as_its_help():
+    families = list(text_string_to_metric_families(exposition(a_fleet(), NOW_S, Flags().parameters)))
+
+    assert {(family.type, family.documentation[-1]) for family in families} == {("gauge", ".")}

@@ -6,7 +6,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sandberth.control.nodes.capacities import view_of
-from sandberth.control.nodes.conditions import STALE_MESSAGE
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.flags import Flags
 from sandberth.kube.api.errors import ApiError
@@ -15,6 +14,10 @@ from sandberth.kube.resources.objects import utc
 from tests.support.builders import GIB, NOW_S, a_fleet, a_pod, a_report, a_size, hold, some_requests
 from tests.support.virtualtime import in_virtual_time
 from tests.unit.control.nodes.node_harness import NodeHarness
+
+STALE_MESSAGE = (
+    "its report is stale: none has come for over 3 intervals, so its usage may be out of date; check its reporter"
+)
 
 
 def test_view_counts_each_sandbox_by_how_far_its_create_has_come():
@@ -116,14 +119,15 @@ async def test_failing_starts_are_stored_until_the_node_has_recovered():
     assert harness.capacity()["status"]["view"].keys() == {"accounted", "inProgress", "unconfirmed", "sandboxes"}
 
 
+@pytest.mark.parametrize("reported", [a_size(8000, 16 * GIB), a_size(0, 0)], ids=["the right size", "no size"])
 @in_virtual_time
-async def test_corrected_size_is_stored_only_while_the_report_has_another():
+async def test_corrected_size_is_stored_only_while_the_report_has_another(reported):
     harness, _ = await a_node_with_a_nodecapacity()
     await harness.report(1, allocatable=a_size(4000, 16 * GIB))
     await write(harness)
     corrected = harness.capacity()["status"]["view"]["capacity"]
 
-    await harness.report(2, allocatable=a_size(8000, 16 * GIB))
+    await harness.report(2, allocatable=reported)
     await write(harness)
 
     assert corrected == {"cpu": "8", "memory": "16Gi"}

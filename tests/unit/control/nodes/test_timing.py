@@ -22,6 +22,13 @@ def test_turns_are_spread_over_the_period_and_repeat_with_it():
     assert all(2 <= later - earlier <= 10 for earlier, later in pairwise(firsts))
 
 
+def test_turn_comes_within_the_first_period():
+    turns = Round(1)
+
+    assert turns.take_due(["a"], 0) == []
+    assert turns.take_due(["a"], 1) == ["a"]
+
+
 def test_node_that_has_missed_several_turns_gets_one_and_keeps_its_place():
     turns = Round(10)
     first_s = next(now_s for now_s in range(11) if turns.take_due(["a"], now_s))

@@ -173,7 +173,7 @@ async def test_view_is_written_again_while_a_create_is_unanswered():
     async with writing() as writes:
         writes.fleet.ledger.reserve("box.1", "uid-0", a_size(), some_requests(a_size()))
         writes.writer.mark_changed("uid-0")
-        await asyncio.sleep(10)
+        assert len(await writes.during(10)) >= 10 / TICK_SECONDS
 
         writes.fleet.ledger.release("box.1")
 

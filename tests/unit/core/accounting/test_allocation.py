@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.builders import a_pod, some_requests
-from tests.unit.core.accounting.helpers import NODE, SIZE, X
+from tests.unit.core.accounting.helpers import NODE, SIZE, X, reserve
 
 
 @pytest.mark.parametrize(
@@ -56,3 +56,20 @@ def test_reservation_keeps_its_namespace_and_kind_if_an_early_pod_ends(ledger, i
     ledger.pod_ended("pod-1", X, "node-a")
 
     assert (ledger.attempt(X).namespace, ledger.attempt(X).is_plain) == ("team", is_plain)
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_allocation_knows_the_sandbox_and_the_age_of_a_pod_that_it_did_not_reserve(ledger, is_old):
+    ledger.pod_observed(replace(a_pod("box-uid.2"), is_old=is_old))
+
+    assert (ledger.pod("pod-1").sandbox_uid, ledger.pod("pod-1").is_old) == ("box-uid", is_old)
+
+
+def test_reserved_pod_is_a_new_sandbox_that_can_give_way_once_it_is_warm(ledger):
+    reserve(ledger)
+    allocation = ledger.attempt(X)
+
+    ledger.set_warm(X, warm=True)
+
+    assert allocation.gives_way
+    assert not any((allocation.is_old, allocation.is_daemon, allocation.is_plain, allocation.is_deleted))

@@ -348,3 +348,12 @@ def test_optimistic_accounting_does_not_add_a_pod_that_this_operator_process_did
 
     assert optimistic(ledger) == ZERO
     assert reconciled(ledger) == SIZE
+
+
+def test_end_of_a_pod_that_we_did_not_delete_is_subtracted_even_if_the_report_does_not_list_it(ledger: Ledger) -> None:
+    ledger.pod_observed(a_pod())
+    report(ledger, 1, "other.1")
+
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    assert optimistic(ledger) == ZERO

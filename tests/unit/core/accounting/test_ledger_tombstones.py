@@ -10,11 +10,8 @@ from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, recon
 
 def tombstones(ledger):
     """Return the Pod that each node remembers as ended."""
-    return {
-        account.node_name: tombstone.pod_uid
-        for account in ledger.accounts()
-        for tombstone in account.reconciliation.tombstones.values()
-    }
+    by_node = {account.node_name: account.reconciliation.tombstones for account in ledger.accounts()}
+    return {name: remembered[X].pod_uid for name, remembered in by_node.items() if remembered}
 
 
 def run_and_end(ledger, node_name="node-a", pod_uid="pod-1"):
