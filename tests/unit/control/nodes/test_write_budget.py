@@ -227,6 +227,19 @@ async def test_failed_write_is_logged_and_repeated_once_however_many_pods_change
 
 @without_rounds
 @in_virtual_time
+async def test_write_is_repeated_after_each_conflict_without_a_line_in_the_log(caplog):
+    caplog.set_level(logging.INFO)
+    async with writing() as writes:
+        writes.errors = [ApiError(409, "Conflict", "the reporter has written")] * 3
+        writes.writer.mark_changed("uid-0")
+
+        assert await writes.during(5) == ["uid-0"] * 4
+
+    assert caplog.messages == []
+
+
+@without_rounds
+@in_virtual_time
 async def test_failed_writes_take_their_turn_like_others():
     async with writing(9) as writes:
         writes.errors = [FAILURE] * 100

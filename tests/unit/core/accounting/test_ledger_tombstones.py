@@ -48,7 +48,7 @@ def test_end_of_an_unknown_pod_leaves_a_tombstone_until_its_attempt_has_an_alloc
 
 
 @pytest.mark.parametrize("is_reserved_again", [False, True])
-@pytest.mark.parametrize(("answered_uid", "expected"), [("pod-1", ZERO), ("pod-2", SIZE)])
+@pytest.mark.parametrize(("answered_uid", "expected"), [("pod-0", SIZE), ("pod-1", ZERO), ("pod-2", SIZE)])
 def test_response_counts_unless_it_names_the_pod_that_has_ended(ledger, is_reserved_again, answered_uid, expected):
     run_and_end(ledger)
     if is_reserved_again:
@@ -59,9 +59,10 @@ def test_response_counts_unless_it_names_the_pod_that_has_ended(ledger, is_reser
     assert held(ledger) == expected
 
 
+@pytest.mark.parametrize("reserved_uid", [NODE, OTHER])
 @pytest.mark.parametrize("node_name", ["node-a", "node-b"])
-def test_pod_that_ends_before_its_create_is_rejected_has_a_tombstone_only_on_its_own_node(ledger, node_name):
-    reserve(ledger)
+def test_pod_that_ends_before_its_create_is_rejected_has_a_tombstone_only_on_its_node(ledger, node_name, reserved_uid):
+    reserve(ledger, node_uid=reserved_uid)
     run_and_end(ledger, node_name)
 
     ledger.release(X)
@@ -100,12 +101,13 @@ def test_response_that_names_an_ended_pod_elsewhere_leaves_a_tombstone_on_both_n
 
 
 def test_reported_sandbox_stops_counting_when_its_pod_is_first_seen_as_ended(ledger):
+    ledger.pod_observed(a_pod(None, pod_uid="other"))
     report(ledger, 1, X)
-    assert ledger.account(NODE).accounted(AccountingMode.RECONCILED, NOW_S) == SIZE
+    assert ledger.account(NODE).accounted(AccountingMode.RECONCILED, NOW_S) == SIZE + SIZE
 
     ledger.pod_ended("pod-1", X, "node-a")
 
-    assert reconciled(ledger) == ZERO
+    assert reconciled(ledger) == SIZE
 
 
 def test_reported_sandboxes_count_again_after_their_creates_are_rejected_but_are_no_zombies_yet(ledger):

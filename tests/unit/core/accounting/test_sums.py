@@ -11,7 +11,7 @@ from sandberth.core.resources import ZERO, Requests, Resources
 from tests.support.builders import NOW_S, a_pod, a_report, a_size
 from tests.unit.core.accounting.helpers import NODE, SIZE, X, optimistic, report, reserve
 
-REQUESTS = Requests(10, 200, memory_burst_bytes=50, cpu_limit_millicores=70)
+REQUESTS = Requests(10, 200, memory_burst_bytes=72, cpu_limit_millicores=70)
 POD = PodAllocation("pod", "box", "node-a", Resources(30, 1000), REQUESTS, starting=True)
 UNLIMITED = replace(REQUESTS, is_memory_unlimited=True)
 
@@ -19,10 +19,10 @@ HELD = {"held_cpu": 30, "held_memory": 1000, "requested.cpu": 10, "requested.mem
 PLACED = {"placed.nominal_cpu": 30, "placed.requested_cpu": 10, "placed.memory": 1000, "placed.pods": 1}
 OTHERS = {name.replace("placed", "others"): amount for name, amount in PLACED.items()}
 FOREIGN = {"foreign.cpu_millicores": 30, "foreign.memory_bytes": 1000}
-OURS = HELD | PLACED | {"burst_memory": 50, "score.padding_cpu": 70}
+OURS = HELD | PLACED | {"burst_memory": 72, "score.padding_cpu": 70}
 SANDBOX = OURS | {"sandboxes": 1, "starting": 1, "sandbox_cpu_limits": 70}
 WARM = OURS | {"warm": 1, "score.warm_cpu": 30, "score.warm_memory": 1000, "score.warm_padding_cpu": 70}
-PLAIN = HELD | PLACED | FOREIGN | {"plain_burst_memory": 50}
+PLAIN = HELD | PLACED | FOREIGN | {"plain_burst_memory": 72}
 
 
 def sums_of(account):
@@ -47,7 +47,7 @@ def sums_of(account):
         pytest.param({"attempt_id": None, "by_extender": True}, PLAIN, id="plain Pod"),
         pytest.param(
             {"attempt_id": None, "by_extender": True, "requests": UNLIMITED},
-            PLAIN | {"unrequested_memory": 750},
+            PLAIN | {"unrequested_memory": 728},
             id="plain Pod without a memory limit",
         ),
     ],
