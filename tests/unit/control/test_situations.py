@@ -242,6 +242,7 @@ SITUATIONS = [
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.parametrize(("world", "expected"), SITUATIONS)
 def test_situation_has_its_recorded_outcome(world, expected):
     assert summary(play(world)) == expected

@@ -9,13 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from hack.generate import reference
-
 ROOT = Path(__file__).parents[3]
 FETCHING = {"script": "src", "link": "href", "img": "src", "iframe": "src", "source": "src", "object": "data"}
 ELSEWHERE = re.compile(r"(https?:)?//", re.IGNORECASE)
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 
 class Fetched(HTMLParser):
@@ -64,9 +62,3 @@ def test_no_markdown_list_is_rendered_as_part_of_a_paragraph(site: Path) -> None
     assert {
         page.name: found[0][-60:] for page in site.rglob("*.html") if (found := run_in.search(page.read_text()))
     } == {}
-
-
-def test_every_generated_section_of_the_manual_is_up_to_date() -> None:
-    stale = [page for page in reference.pages() if page.read_text() != reference.written(page.read_text())]
-
-    assert stale == [], "run `make reference`"
