@@ -419,6 +419,7 @@ def requests_of(size: Resources) -> Requests:
     return Requests(size.cpu_millicores, size.memory_bytes)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("examples", [50, pytest.param(250, marks=pytest.mark.slow)])
 def test_ledger_keeps_its_invariants_in_any_order_of_events(examples):
     run_state_machine_as_test(LedgerMachine, settings=settings(max_examples=examples, stateful_step_count=30))

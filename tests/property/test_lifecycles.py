@@ -511,6 +511,7 @@ class Lifecycle(RuleBasedStateMachine):
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("part", range(PARTS))
 def test_promises_hold_in_any_order_of_events(part):

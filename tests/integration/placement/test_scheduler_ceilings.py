@@ -13,7 +13,7 @@ from tests.integration.support.cli import run_command
 from tests.integration.support.harness import wait_for
 from tests.support.exposition import value_of
 
-pytestmark = [pytest.mark.integration, pytest.mark.versions]
+pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.smoke]
 
 PODS = "/api/v1/namespaces/default/pods"
 SECONDS = 60

@@ -152,6 +152,7 @@ def test_threads_can_run_commands_concurrently_through_one_client(client: Client
     assert sorted(answers) == [f"{n}\n" for n in range(8)]
 
 
+@pytest.mark.smoke
 def test_client_can_follow_sandbox_logs_and_read_them_after_the_sandbox_ends(client: Client) -> None:
     # The program waits for a file from the test, so that the Sandbox is still Running when the test checks it.
     counting = "echo line 1; until [ -e /tmp/go ]; do sleep 0.2; done; echo line 2; sleep 1; echo line 3; printf end"

@@ -97,6 +97,7 @@ def test_image_without_tar_supports_file_read_and_write_but_fails_upload_and_dow
             sandbox.files.download("/tmp/a", tmp_path)
 
 
+@pytest.mark.smoke
 @pytest.mark.skipif(UNDER_GVISOR, reason="test_untrusted_code.py tests the error under gVisor")
 def test_forwarded_port_carries_connections_until_the_sandbox_is_deleted(sandbox, caplog):
     address = sandbox.port(8080)

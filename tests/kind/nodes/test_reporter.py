@@ -92,6 +92,7 @@ def used_millicores(report: StoredReport) -> int:
     return 0 if report.used is None else cpu_millicores(report.used.cpu)
 
 
+@pytest.mark.smoke
 def test_every_node_has_a_complete_report_with_its_allocatable_resources(cluster: ClusterDriver) -> None:
     for node in [cluster.control_plane, *cluster.workers]:
         report = report_of(cluster, node)

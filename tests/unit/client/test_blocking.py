@@ -9,7 +9,6 @@ from hack.generate.blocking import TARGET, blocking_client
 from sandberth.client import AsyncClient, AsyncSandbox, Client, Sandbox
 
 
-@pytest.mark.slow
 def test_generated_blocking_client_is_up_to_date() -> None:
     assert TARGET.read_text() == blocking_client(), "run `make reference`"
 
