@@ -1,10 +1,13 @@
 """Generates the histories of the liveness check: a small cluster, and forty things that happen to it."""
 
 import asyncio
+from itertools import count
+from random import Random
 
 from sandberth.control.settings import Settings
 from sandberth.core.resources import Resources
-from sandberth.kube.api.paths import pool_path
+from sandberth.kube.api.paths import pod_path, pool_path
+from sandberth.kube.names import NAMESPACE
 from tests.support.builders import GIB
 from tests.support.virtualcluster import MISSING_COMMAND, MISSING_IMAGE, PRIORITIES, a_spec
 
@@ -32,12 +35,15 @@ FLAG_CHANGES = [
     ("best_of_k_memory_ceiling", [0, 60, 80]),
     ("best_of_k_cpu_ceiling", [0, 100]),
 ]
+DAEMON_SET = {"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "daemon", "uid": "daemon", "controller": True}
+SYSTEM_PODS = {"daemon": [DAEMON_SET], "operator": []}  # With their owners.
 LESSON_SECONDS = 90  # A Sandbox that runs for so long teaches its usage.
 
 
 class History:
     def __init__(self, rng):
         self._rng = rng
+        self._restarts_rng = Random(str(rng.getstate()))  # Restarts happen beside the steps, and do not change them.
         has_unbound_pods = rng.random() < 0.35
         self.settings = Settings(scheduler_after_seconds=5 if has_unbound_pods else None)
         self.flags = {
@@ -68,6 +74,7 @@ class History:
             await self._set_up(namespace)
         standby = cluster.new_replica() if rng.random() < 0.3 else None
         takeover_step = rng.randrange(60)
+        restarts = asyncio.create_task(self._restart_system_pods())
 
         for step in range(STEPS):
             if step == takeover_step:
@@ -77,7 +84,29 @@ class History:
             else:
                 await self._disturb(step)
             await asyncio.sleep(rng.choice([0, 0.02, 0.5, 3, 15]))
+        restarts.cancel()
         self._end()
+
+    async def _restart_system_pods(self):
+        """In half of the histories, replace a daemon or an operator now and then. Its successor may differ or fail."""
+        rng = self._restarts_rng
+        cluster = self._cluster
+        if rng.random() < 0.5:
+            return
+        for number in count():
+            await asyncio.sleep(rng.choice([1, 7, 20]))
+            node = rng.choice(list(cluster.reporters))
+            name, owners = rng.choice(list(SYSTEM_PODS.items()))
+            for pod in cluster.pods_on(node):
+                if pod.name.startswith(name):
+                    cluster.api.remove(pod_path(pod.namespace, pod.name))
+            await asyncio.sleep(rng.choice([0.05, 2]))
+            if node in cluster.reporters and rng.random() < 0.7:
+                requests = {"cpu": "500m", "memory": rng.choice(["256Mi", "2Gi", "5Gi"])}
+                spec = {"nodeName": node, "containers": [{"name": "main", "resources": {"requests": requests}}]}
+                metadata = {"name": f"{name}-{number}", "namespace": NAMESPACE, "ownerReferences": owners}
+                body = {"metadata": metadata, "spec": spec, "status": {"phase": "Pending"}}
+                cluster.api.store(pod_path(NAMESPACE, metadata["name"]), body)
 
     async def _set_up(self, namespace):
         rng = self._rng
