@@ -34,6 +34,10 @@ spec:
         - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         ports:
         - {name: metrics, containerPort: 8080}
+        startupProbe:
+          httpGet: {path: /livez, port: metrics}
+          periodSeconds: 2
+          failureThreshold: 300
         livenessProbe:
           httpGet: {path: /livez, port: metrics}
           periodSeconds: 10

@@ -47,6 +47,10 @@ spec:
         - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         ports:
         - {name: metrics, containerPort: 8080}
+        startupProbe:
+          httpGet: {path: /livez, port: metrics}
+          periodSeconds: 2
+          failureThreshold: 300
         livenessProbe:
           httpGet: {path: /livez, port: metrics}
           periodSeconds: 10
@@ -69,6 +73,10 @@ spec:
         - {name: configuration, mountPath: /etc/sandberth, readOnly: true}
         ports:
         - {name: https, containerPort: 10259}
+        startupProbe:
+          httpGet: {path: /livez, port: https, scheme: HTTPS}
+          periodSeconds: 2
+          failureThreshold: 300
         livenessProbe:
           httpGet: {path: /livez, port: https, scheme: HTTPS}
           periodSeconds: 10

@@ -31,6 +31,11 @@ spec:
           httpGet: {path: /healthz, port: http}
           periodSeconds: 2
           timeoutSeconds: 5
+        startupProbe:
+          httpGet: {path: /healthz, port: http}
+          periodSeconds: 2
+          timeoutSeconds: 5
+          failureThreshold: 300
         livenessProbe:
           httpGet: {path: /healthz, port: http}
           timeoutSeconds: 5
