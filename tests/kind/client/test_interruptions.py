@@ -122,3 +122,17 @@ def test_running_execs_and_file_copies_raise_an_error_if_the_kubelet_restarts(cl
         assert sandbox.exec(["true"]).exit_code == 0
     assert {type(error) for error in errors} == {ExecInterrupted}, errors
     assert all("connection" in str(error) for error in errors), errors
+
+
+@pytest.mark.alone
+def test_resumable_command_survives_a_restart_of_the_kubelet(cluster, client):
+    script = "echo ran >>/tmp/runs; echo before; until [ -e /tmp/go ]; do sleep 0.1; done; echo after; exit 7"
+    with client.open(IMAGE, **FIELDS) as sandbox, ThreadPoolExecutor() as threads:
+        running = threads.submit(sandbox.exec, ["sh", "-c", script], timeout=150)
+        sandbox.exec(["sh", "-c", "until [ -e /tmp/runs ]; do sleep 0.1; done"], check=True)
+
+        cluster.on_node(sandbox.node, "systemctl", "restart", "kubelet")
+        sandbox.files.write("/tmp/go", "")
+
+        done = running.result()
+        assert (done.stdout, done.exit_code, sandbox.files.read("/tmp/runs")) == ("before\nafter\n", 7, "ran\n")

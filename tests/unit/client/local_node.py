@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import shlex
 import signal
 from contextlib import asynccontextmanager, suppress
 from subprocess import PIPE
@@ -70,13 +71,21 @@ class LocalNode:
             await socket.close()
         return socket
 
+    def with_own_shell(self, words):
+        """Replace the image's shell in a command, also where the leader starts the wrapper."""
+        program, *arguments = words
+        own = shlex.join(map(str, self.shell))
+        if arguments[2:3] == [program]:
+            arguments[1] = arguments[1].replace('exec "$0"', f"exec {own}")
+        return [*self.shell, *arguments]
+
     async def _run(self, socket, words):
         if self.rejection:
             return {"status": "Failure", "message": self.rejection}
         if words[0] in ("/bin/sh", "sh"):
             if self.shell is None:
                 return {"status": "Failure", "message": f'exec: "{words[0]}": executable file not found in $PATH'}
-            words = [*self.shell, *words[1:]]
+            words = self.with_own_shell(words)
         process = await asyncio.create_subprocess_exec(
             *words, stdin=PIPE, stdout=PIPE, stderr=PIPE, cwd=self.folder, env=self.environment, start_new_session=True
         )

@@ -25,6 +25,7 @@ The processes in the container, with one relay, tee, sender and storer for each 
                                                                              |
                                                                            keeper
 
+    leader      the exec's first process, which only waits for the wrapper
     wrapper     the shell itself, which starts the others and prints the reports
     listener    passes input on, and notices that the connection has ended
     relay       empties the command's pipe

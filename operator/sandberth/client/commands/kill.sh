@@ -92,9 +92,9 @@ sb_has_ended_by_itself() {
 
 # Succeeds if no process is left, and returns $sb_denied if one may not be killed. $1 is the process ID of the wrapper,
 # or "none", and $2 is the mark in bytes. With $3, they first get TERM and two seconds to clean up. $4 is the caller's
-# own process ID, if the wrapper has started it.
+# own process ID, if the wrapper has started it. The wrapper's session and group have the ID $sb_leader, if that is set.
 sb_kill() {
-  wrapper=$1 mark=$2 with_grace=$3 caller=$4 found=" $1 " unmarked=" "
+  wrapper=$1 mark=$2 with_grace=$3 caller=$4 found=" $1 $sb_leader " unmarked=" "
   sb_stop_all
   if [ -n "$with_grace" ]; then
     # The wrapper and its helpers have no mark, and stay stopped.

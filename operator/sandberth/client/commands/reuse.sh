@@ -207,6 +207,7 @@ sb_run() {
 
 # Exits unless a command would find this shell as it finds a new one.
 sb_confirm() {
+  [ -e /proc/$sb_leader/fd/0 ] || exit # Without its leader, the exec is about to end.
   [ . -ef "$PWD" ] && command -v "$sb_cat" >/dev/null || exit
 }
 
@@ -231,7 +232,7 @@ sb_prepare() {
     exec 3<&- 4>&- 5>&- 6>&-
   fi
   sb_read_clock
-  for sb_stream in 1 9; do echo $sb_token $$ $sb_streaming ${sb_keeper:-0} $sb_clock >&$sb_stream; done
+  for sb_stream in 1 9; do echo $sb_token $$ $sb_leader $sb_streaming ${sb_keeper:-0} $sb_clock >&$sb_stream; done
 }
 
 sb_cat=$(command -v cat) sb_own_uid= sb_tee=

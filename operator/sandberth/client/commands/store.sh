@@ -126,7 +126,7 @@ sb_follow() {
   # This connection may be lost too, and writes to it would then block for ever. The client sends nothing more, so this
   # read returns only when the connection ends. It then kills the follower's process group.
   # After `-s KILL`, dash would take the group for an option, and BusyBox does not accept `--` before it.
-  { (read -r sb_line <&5; kill -KILL -$$) & } 5<&0
+  { (read -r sb_line <&5; kill -KILL -$sb_leader) & } 5<&0
   until [ -n "$sb_is_last" ]; do
     sb_may_store_more || sb_is_last=yes
     [ -n "$sb_has_skipped" ] || sb_skip $1 $2

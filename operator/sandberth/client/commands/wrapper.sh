@@ -156,5 +156,6 @@ sb_path=$PATH PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH
 exec 9>&2 2>/dev/null # The shell's own messages, such as "Killed", are not output of the command.
 sb_signals='HUP INT QUIT TERM USR1 USR2' # These reach the wrapper with Ctrl-C, `kill 0` or `pkill sh`.
 trap : $sb_signals
-# The container's variables, one on each line. A newline within a value becomes the byte 1.
-sb_environment=$(tr '\000\n' '\n\001' </proc/$$/environ)
+# The container's variables, one on each line. A newline within a value becomes the byte 1. Only the exec's first
+# process has them all.
+sb_environment=$(tr '\000\n' '\n\001' </proc/$sb_leader/environ)

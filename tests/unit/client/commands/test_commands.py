@@ -24,7 +24,7 @@ from sandberth import (
     SandboxNotFound,
     SandboxNotRunning,
 )
-from sandberth.client.commands import containers
+from sandberth.client.commands import containers, wrapper
 from sandberth.client.milestones import Snapshot
 from tests.support.client_objects import ended
 from tests.unit.client.local_node import LocalNode, local_sandbox
@@ -91,8 +91,8 @@ async def test_exec_keeps_the_users_command_and_environment_variables_out_of_the
     await sandbox.exec(["echo", "word"], env={"TOKEN": "secret"})
 
     assert len(node.commands) == 1
-    shell, option, mark = node.commands[0]
-    assert (shell, option) == ("/bin/sh", "-s")
+    *words, mark = node.commands[0]
+    assert words == ["/bin/sh", "-c", wrapper._LEADER, "/bin/sh"]
     assert mark.isdigit()
 
 

@@ -20,7 +20,8 @@ LET_HELPERS_RUN_FIRST = b"""sb_spawn() {
 def test_command_never_takes_a_connection_that_was_lost_before_its_start_for_empty_input(node, tmp_path):
     wrapped = Wrapper(Command(("sh", "-c", "cat >new && mv new file"), "main", stdin=True))
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
-    with subprocess.Popen([*node.shell, "-s"], cwd=tmp_path, start_new_session=True, **pipes) as shell:
+    command = node.with_own_shell(wrapped.shell_command("sh"))
+    with subprocess.Popen(command, cwd=tmp_path, start_new_session=True, **pipes) as shell:
         shell.stdin.write(wrapped.preparation_script(is_first=True).encode() + LET_HELPERS_RUN_FIRST)
         shell.stdin.flush()
         preparation = wrapped.parse_preparation(shell.stdout.readline())
