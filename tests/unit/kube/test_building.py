@@ -289,6 +289,29 @@ def test_pod_with_privilege_escalation_opens_low_ports_where_that_cannot_stop_it
     assert _pod(spec)["spec"]["securityContext"].get("sysctls") == sysctls
 
 
+NO_PINGS = {"name": "net.ipv4.ping_group_range", "value": "1 0"}
+SYN_COOKIES = {"name": "net.ipv4.tcp_syncookies", "value": "0"}
+
+
+@pytest.mark.parametrize("network", ["Isolated", "Internet", "Hosts"])
+@pytest.mark.parametrize(
+    ("spec", "sysctls"),
+    [
+        (an_image(), [NO_PINGS]),
+        (SETUID_IMAGE, [*LOW_PORTS, NO_PINGS]),
+        (_setuid_template(securityContext={"sysctls": [SYN_COOKIES]}), [SYN_COOKIES, NO_PINGS]),
+        (_setuid_template(securityContext={"sysctls": [NO_PINGS | {"value": "0 9999"}]}), [NO_PINGS]),
+        (_setuid_template(securityContext={"sysctls": [{"name": "net/ipv4/ping_group_range"}]}), [NO_PINGS]),
+        (_setuid_template(securityContext={"sysctls": ["malformed"]}), ["malformed", NO_PINGS]),
+        (_setuid_template(securityContext={"sysctls": "malformed"}), "malformed"),
+        (_setuid_template(os={"name": "windows"}, securityContext={}), None),
+        (SETUID_IMAGE | {"runtimeClassName": "gvisor"}, None),
+    ],
+)
+def test_closed_pod_gets_no_ping_sockets_where_that_cannot_stop_its_start(network, spec, sysctls) -> None:
+    assert _pod(spec | {"network": network})["spec"]["securityContext"].get("sysctls") == sysctls
+
+
 def test_low_ports_stay_out_of_the_spec_by_which_pools_match() -> None:
     assert "sysctls" not in base_pod_spec(a_sandbox(_setuid_template()).spec)["securityContext"]
 
