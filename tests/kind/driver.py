@@ -29,8 +29,6 @@ IMAGE = "sandberth:dev"  # The Sandberth image is loaded on every node, and cont
 SLEEPING = ("sh", "-c", "trap 'exit 0' TERM; sleep 86400 & wait")
 BUSY_LOOP = ("python3", "-c", "import signal, sys; signal.signal(15, lambda *_: sys.exit())\nwhile True: pass")
 GREETING = ("sh", "-c", "trap 'exit 0' TERM; echo hello; sleep 86400 & wait")
-# On a busy node, Debian's containerd 1.6 sometimes drops what a program prints just before it exits.
-WAIT_FOR_LOG = "sleep 0.5"
 _NUMBERS = itertools.count(1)
 _CLUSTER_OPTIONS = ("--context", "--kubeconfig", "--cluster", "--server", "-s", "--user", "--token")
 _PATHS = {  # Maps each kind to its API path and plural name.

@@ -27,4 +27,3 @@ if __name__ == "__main__":
     for call in (messages, completions, responses):
         words, times = zip(*((word, time.monotonic()) for word in call()), strict=True)
         print(call.__name__, "streamed" if times[-1] - times[0] > 0.3 else "buffered", "".join(words))
-    time.sleep(0.5)  # On a busy node, containerd 1.6 can drop what a program prints just before it exits.

@@ -27,7 +27,7 @@ from sandberth import (
 )
 from sandberth.client import SandboxEnded
 from sandberth.kube import names
-from tests.kind.driver import IMAGE, SLEEPING, WAIT_FOR_LOG, ClusterDriver
+from tests.kind.driver import IMAGE, SLEEPING, ClusterDriver
 from tests.kind.programs import processes
 from tests.kind.resources import a_container
 from tests.long.gvisor.node import UNDER_GVISOR
@@ -156,7 +156,6 @@ def test_threads_can_run_commands_concurrently_through_one_client(client: Client
 def test_client_can_follow_sandbox_logs_and_read_them_after_the_sandbox_ends(client: Client) -> None:
     # The program waits for a file from the test, so that the Sandbox is still Running when the test checks it.
     counting = "echo line 1; until [ -e /tmp/go ]; do sleep 0.2; done; echo line 2; sleep 1; echo line 3; printf end"
-    counting += f"; {WAIT_FOR_LOG}"
     with client.sandbox(image=IMAGE, command=["sh", "-c", counting], until="running", **SMALL) as sandbox:
         lines = sandbox.logs(follow=True)
         assert next(lines) == "line 1"

@@ -12,7 +12,7 @@ import pytest
 
 from sandberth import Client, SandboxEnded
 from tests.integration.support.relay import relayed
-from tests.kind.driver import IMAGE, WAIT_FOR_LOG
+from tests.kind.driver import IMAGE
 from tests.kind.programs import ECHO
 
 IDLE_SECONDS = 20
@@ -20,9 +20,7 @@ SILENT_SECONDS = 90
 SMALL = {"cpu": "50m", "memory": "64Mi"}
 # The PAUSING script stops in the middle of a 40 kB line. The container runtime logs such a line in 16 KiB parts, so a
 # reader of the log gets an incomplete line.
-PAUSING = (
-    f"seq 2000; printf %40000s x; until [ -e /tmp/go ]; do sleep 0.1; done; echo; seq 2000; printf end; {WAIT_FOR_LOG}"
-)
+PAUSING = "seq 2000; printf %40000s x; until [ -e /tmp/go ]; do sleep 0.1; done; echo; seq 2000; printf end"
 NUMBERS = b"".join(b"%d\n" % number for number in range(1, 2001))
 PAUSING_OUTPUT = NUMBERS + b"x".rjust(40_000) + b"\n" + NUMBERS + b"end"
 

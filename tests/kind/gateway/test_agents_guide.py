@@ -7,7 +7,7 @@ import pytest
 
 from sandberth import Client
 from sandberth.kube import names
-from tests.kind.driver import IMAGE, WAIT_FOR_LOG
+from tests.kind.driver import IMAGE
 from tests.kind.gateway.callers import MODEL, start
 from tests.kind.gateway.world import WORLD
 
@@ -49,7 +49,7 @@ def test_agent_gets_a_secret_as_a_variable_and_can_read_its_cpu_time(cluster, cl
 
 
 def test_new_driver_collects_the_result_of_an_agent(cluster, client, capsys):
-    command = ["sh", "-c", f"sleep 3; getent ahostsv4 other.test; echo done; {WAIT_FOR_LOG}; exit 7"]
+    command = ["sh", "-c", "sleep 3; getent ahostsv4 other.test; echo done; exit 7"]
     agent = {'"my-agent:1.0", cpu=1, memory="1Gi"': f'{IMAGE!r}, command={command!r}, cpu="200m", memory="64Mi"'}
     with Client(kubeconfig=cluster.kind.kubeconfig, namespace=client.namespace) as first_driver:
         run_example("client.create", agent, client=first_driver)

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from sandberth.kube import names
-from tests.kind.driver import IMAGE, SLEEPING, WAIT_FOR_LOG
+from tests.kind.driver import IMAGE, SLEEPING
 from tests.kind.gateway.callers import (
     MODEL,
     NO_SUCH_NAME,
@@ -32,7 +32,7 @@ ONLY_MODEL = [f"hello from {MODEL}", f"hello from {MODEL}", NO_SUCH_NAME]
 @pytest.mark.smoke
 def test_warm_restricted_sandbox_reaches_only_its_current_list_and_reports_refusals(cluster, client):
     cluster.kubectl("label", "namespace", client.namespace, RESTRICTED)
-    program = ["sh", "-c", f"trap 'exit 0' TERM; {shlex.join(get(*URLS))}; {WAIT_FOR_LOG}; sleep 600 & wait"]
+    program = ["sh", "-c", f"trap 'exit 0' TERM; {shlex.join(get(*URLS))}; sleep 600 & wait"]
     control = client.create(image=IMAGE, command=SLEEPING, **SIZE)
     sandbox = start_warm(cluster, client, [MODEL], command=program)
     pod_address = cluster.get("Pod", WORLD, names.NAMESPACE)["status"]["podIP"]

@@ -18,7 +18,7 @@ from sandberth import Client, SandboxNotPlaced
 from sandberth.kube import names
 from sandberth.lab.cluster.kind.nodeimage import is_official
 from tests.kind.busybox import install_busybox
-from tests.kind.driver import IMAGE, WAIT_FOR_LOG, a_sandbox, new_namespace
+from tests.kind.driver import IMAGE, a_sandbox, new_namespace
 from tests.kind.programs import PORT, PROBE, SERVING, reached, wait_until_all_are_reached, wait_until_listening
 
 # Each pytest worker uses its own address and port, so that parallel tests do not collide.
@@ -300,7 +300,7 @@ def test_closed_sandbox_fails_before_its_program_runs_if_policies_are_ignored_ev
 
 def connects_at_once(client, network):
     """Start a program whose first action is to connect to the public server, and return whether it could."""
-    script = f"timeout 3 bash -c ': </dev/tcp/{PUBLIC}/{PORT}'; echo $?; {WAIT_FOR_LOG}"
+    script = f"timeout 3 bash -c ': </dev/tcp/{PUBLIC}/{PORT}'; echo $?"
     fields = SERVING | {"command": ["sh", "-c", script], "network": network}
     with client.sandbox(until="finished", **fields) as sandbox:
         return {"0\n": True, "124\n": False}[sandbox.logs()]

@@ -4,7 +4,7 @@ import os
 
 from sandberth.lab.cluster.progress import Progress
 from tests.kind.driver import ClusterDriver
-from tests.long.gvisor.programs import ensure_containerd, ensure_gvisor
+from tests.long.gvisor.programs import ensure_gvisor
 
 RUNTIME_CLASS = "gvisor"
 UNDER_GVISOR = os.environ.get("SANDBERTH_TEST_GVISOR") == "1"
@@ -33,10 +33,7 @@ def add_gvisor(cluster: ClusterDriver, node: str, progress: Progress) -> None:
         cluster.docker.run("exec", "--interactive", node, "tee", path, text=text)
 
     if run("cat", _INSTALLED) != gvisor.name:
-        # The shim needs containerd 2. kind's official node image has it, but the one that `make kind` builds does not.
-        is_too_old = run("containerd", "--version").split()[2].removeprefix("v").startswith("1.")
-        for folder in (gvisor, ensure_containerd(progress)) if is_too_old else (gvisor,):
-            cluster.docker.run("cp", f"{folder}/.", f"{node}:/usr/local/bin/")
+        cluster.docker.run("cp", f"{gvisor}/.", f"{node}:/usr/local/bin/")
         config = run("cat", _CONFIG)
         # runsc must use the same cgroup driver as runc and the kubelet.
         uses_systemd = "true" if "SystemdCgroup = true" in config else "false"

@@ -50,6 +50,15 @@ _ETCD = Package("etcd-3.4.16-ha8f183a_0.tar.bz2", "0ecaf7feef2caa0eb0d9f7fb5054c
 _HELM = Package(
     "kubernetes-helm-4.2.0-h519d9b9_0.conda", "3ffe57d53a8e727ac8c896efad0c2cd334bda2aa9d79332a0b63beccbbff693b"
 )
+# runc needs a newer libseccomp than Debian has.
+_RUNC_FILES = {
+    "bin/runc": Package(
+        "runc-1.4.1-hc050d84_0.conda", "6966bf948a415cb97c4858720245dfe7083d9ecbd3a5260671bb65f92c891250"
+    ),
+    "lib/libseccomp.so.2": Package(
+        "libseccomp-2.6.0-hb03c661_0.conda", "5702c323cc6e1b9327f4f2aad32269301a4189944cdc847ee3ac9d6f96694d24"
+    ),
+}
 PACKAGES = {
     "etcd": _ETCD,
     "kube-apiserver": _SERVER,
@@ -98,18 +107,35 @@ def ensure_downloaded(names: Iterable[str], progress: Progress) -> dict[str, Pat
     Raises ClusterError, with advice for the user, if a download fails.
     """
     found = {name: packaged(name) for name in names}
-    if all(path.exists() for path in found.values()):
-        return found
+    _ensure_unpacked([PACKAGES[name] for name in found], progress)
+    return found
+
+
+def runc_files() -> dict[str, Path]:
+    """Return the files of a current runc in the cache, by their path in /usr/local. Not every machine has any."""
+    if not packages_fit():
+        return {}
+    return {path: package.directory / path for path, package in _RUNC_FILES.items()}
+
+
+def ensure_runc(progress: Progress) -> dict[str, Path]:
+    """Return `runc_files`, after downloading them if they are missing. Raises ClusterError."""
+    files = runc_files()
+    _ensure_unpacked([_RUNC_FILES[path] for path in files], progress)
+    return files
+
+
+def _ensure_unpacked(packages: list[Package], progress: Progress) -> None:
+    if all(package.directory.exists() for package in packages):
+        return
     if importlib.util.find_spec("rattler") is None:
         raise ClusterError(f"downloading Kubernetes needs py-rattler: pip install 'sandberth[cluster]'; {_OTHER_WAY}")
     # Take a lock, because another `sandberth` command may be downloading the same packages.
     with locked(programs_directory() / f"{CHANNEL}.lock"):
-        packages = dict.fromkeys(PACKAGES[name] for name in found)
-        missing = [package for package in packages if not package.directory.exists()]
+        missing = [package for package in dict.fromkeys(packages) if not package.directory.exists()]
         if missing:
             with progress.step(f"downloading {', '.join(_title(package) for package in missing)}"):
                 asyncio.run(_download_all(missing))
-    return found
 
 
 async def _download_all(packages: list[Package]) -> None:

@@ -68,8 +68,6 @@ def _import(docker: Docker, node: str, archive: Path) -> None:
 def _snapshotter(docker: Docker, node: str) -> str:
     """Return the snapshotter of the node's Pods. On ZFS and with rootless Docker, it is not the default of `ctr`."""
     match tomllib.loads(docker.run("exec", node, "containerd", "config", "dump")).get("plugins"):
-        case {"io.containerd.cri.v1.images": {"snapshotter": str(name)}}:  # containerd 2
+        case {"io.containerd.cri.v1.images": {"snapshotter": str(name)}}:
             return name
-        case {"io.containerd.grpc.v1.cri": {"containerd": {"snapshotter": str(name)}}}:
-            return name
-    raise ClusterError(f"the containerd configuration of node {node} names no snapshotter")
+    raise ClusterError(f"node {node} does not run containerd 2; delete its cluster, and create it with a current image")

@@ -16,7 +16,6 @@ def route_registry(
 ) -> None:
     """Make the nodes pull the images of `address` from port 5000 of a container, which need not exist yet."""
     script = 'mkdir -p "$0" && cat > "$0/hosts.toml"'
-    # containerd 1.6 ignores a file without a `host` table.
-    hosts = f'server = "http://{container}:5000"\n[host."http://{container}:5000"]\n'
+    hosts = f'server = "http://{container}:5000"\n'
     for node in nodes:
         docker.run("exec", "--interactive", node, "sh", "-c", script, f"{HOSTS_FOLDER}/{address}", text=hosts)

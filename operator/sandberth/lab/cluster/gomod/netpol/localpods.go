@@ -17,7 +17,7 @@ const (
 // localPods finds this node's Pods in the records that the CNI plugins keep.
 //
 // The API server tells a Pod's address about a second after its containers have started, but Kubernetes requires that
-// policies hold from the first instant. kind's nodes ask the runtime through NRI, which Debian's containerd lacks.
+// policies hold from the first instant. kind's own nodes ask the runtime through NRI instead.
 type localPods struct{}
 
 // LookupPod returns the UID of the local Pod with an address. It is empty while the runtime has not recorded it.
