@@ -25,7 +25,7 @@ def failure(code, reason, **details):
 def shell_answers(script):
     """Return the messages with which a container's shell answers a script, if every command succeeds."""
     if token := re.search(rb"\nsb_prepare (\w+)", script[-200:]):
-        answer = token[1] + b" 7 raw 0 1.00\n"
+        answer = token[1] + b" 7 6 raw 0 1.00\n"
     elif b"\nsb_run " in script and (token := re.search(rb"sb_token=(\w{32})", script)):
         answer = b"\x1e%bstart 7 8 1.00\x1e\x1e%bend 0 1.00 next\x1e" % (token[1], token[1])
     else:

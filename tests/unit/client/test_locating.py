@@ -29,7 +29,7 @@ async def send_and_close(request, *messages):
 
 async def missing_shell(request):
     """Answer an exec as the launcher of a warm Pod does if the image lacks the shell."""
-    shell = request.query.getall("command")[-3]
+    shell = request.query.getall("command")[-2]
     error = f'exec: "{shell}": executable file not found in $PATH\n'
     exit_127 = {"reason": "NonZeroExitCode", "details": {"causes": [{"reason": "ExitCode", "message": "127"}]}}
     return await send_and_close(request, b"\x02" + error.encode(), b"\x03" + json.dumps(exit_127).encode())
