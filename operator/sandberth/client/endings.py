@@ -10,7 +10,7 @@ from sandberth.client.milestones import Snapshot
 from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.resources.podmodel import PodStatus
 from sandberth.kube.resources.pods import UNSEEN_EXITS
-from sandberth.kube.resources.podstatus import HIDDEN_REJECTION, hides_rejection
+from sandberth.kube.resources.podstatus import HIDDEN_REJECTION, hides_rejection, oom_killed
 
 _DELETED = "Deleted"
 _POD_LOST = "PodLost"
@@ -70,9 +70,8 @@ def of_disruption(pod: Mapping[str, Any]) -> EndReason | None:
 
 def was_killed_for_memory(pod: Mapping[str, Any], container: str) -> bool:
     """Return whether a container has ended after a kill for memory, in this run or the one before."""
-    status = _container_status(pod["status"], container)
-    states = (status.get("state") or {}, status.get("lastState") or {})
-    return any((state.get("terminated") or {}).get("reason") == "OOMKilled" for state in states)
+    status = msgspec.convert(pod["status"], PodStatus)
+    return container in oom_killed([*(status.container_statuses or ()), *(status.init_container_statuses or ())])
 
 
 def _of_container(pod_status: Mapping[str, Any], container: str) -> EndReason | None:

@@ -1,4 +1,4 @@
-"""Reads from a Pod how a container's program ended. No I/O."""
+"""Reads from a Pod or a Sandbox how a container's program ended. No I/O."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from sandberth.client.channels import start_error_code
+from sandberth.client.milestones import Snapshot
 from sandberth.kube.names import START_ERRORS
 from sandberth.kube.resources.podexits import is_restarted
 from sandberth.kube.resources.podmodel import PodSpec
@@ -34,6 +35,22 @@ def exit_of(pod: Mapping[str, Any], container: str) -> Exit | None:
             shell_code = start_error_code(message) if reason in START_ERRORS else None
             return Exit(shell_code or terminated["exitCode"], reason, message)
     return None
+
+
+def recorded_exit(sandbox: Snapshot) -> Exit | None:
+    """Return the exit in a Sandbox's final status, or None if it has none that is surely its default container's."""
+    code = sandbox.status.exit_code
+    if code is None:
+        return None
+    template = sandbox.spec.get("podTemplate")
+    if template is not None:
+        names = [each["name"] for each in template["spec"]["containers"]]
+        may_be_of_another = code != 0 and len(names) > 1
+        if may_be_of_another or sandbox.container not in names:
+            return None
+    if sandbox.status.oom_killed:
+        return Exit(code, "OOMKilled", "")
+    return Exit(code, "Error" if code else "Completed", "")
 
 
 def _will_run_again(pod: Mapping[str, Any], container: str, exit_code: int) -> bool:

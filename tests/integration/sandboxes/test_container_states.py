@@ -1,9 +1,12 @@
 """Tests what a Sandbox's status reports when its containers exit, crash or cannot start."""
 
+import re
+
 import pytest
 
 from sandberth.kube.names import Phase
 from tests.integration.support.applying import a_template_spec
+from tests.integration.support.cli import run_command
 from tests.integration.support.containers import MAIN, ended, running, set_pod_status, waiting
 from tests.integration.support.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.support.history import History
@@ -164,3 +167,19 @@ def test_running_sandbox_reports_an_image_pull_failure_on_container_restart(
 
     history.wait_for_reason("Ready", "ImagePullFailed", "no such manifest")
     assert sandboxes.status()["phase"] == Phase.RUNNING
+
+
+def test_kubectl_list_and_explain_show_a_kill_for_memory_that_the_program_has_survived(
+    sandboxes: Sandboxes, history: History, cluster, kubectl
+) -> None:
+    sandboxes.apply(spec=a_template(MAIN))
+    ready_pod(sandboxes)
+
+    set_pod_status(sandboxes, "Succeeded", ended(0, "OOMKilled"))
+
+    history.wait_for_reason("Finished", "Completed", "killed earlier for lack of memory")
+    namespace = ("-n", sandboxes.namespace)
+    assert re.search(r" 0 +true +the program ended", kubectl("get", "sandboxes", "-o", "wide", *namespace).stdout)
+    listed = run_command(cluster.kubeconfig, "list", *namespace).stdout
+    assert re.search(r"EXIT CODE +OOM KILLED\n.* 0 +true", listed)
+    assert "Exit code: 0\nOOMKilled: " in run_command(cluster.kubeconfig, "explain", "box", *namespace).stdout

@@ -83,3 +83,54 @@ def test_error_of_a_command_names_a_lost_pod_instead_of_a_made_up_exit_code(code
 
     assert ending.reason == "PodLost"
     assert str(code) not in ending.text
+
+
+def a_finished_sandbox(containers=(), **status):
+    body = a_sandbox(phase="Succeeded" if status.get("exitCode") == 0 else "Failed")
+    body["status"] |= status
+    if containers:
+        body["spec"] = {"podTemplate": {"spec": {"containers": [{"name": name} for name in containers]}}}
+    return Snapshot(body)
+
+
+async def wait_for_exit_in(sandbox, pod=None):
+    """Call `wait_exit` with a handle that last saw the Sandbox run."""
+    seen = Snapshot(a_sandbox() | {"status": {"phase": "Running", "startedAt": "2030-01-01T00:00:00Z"}})
+    read_pod = AsyncMock(side_effect=[pod or SandboxNotFound("default", "box", "has no Pod")])
+    locator = SimpleNamespace(last_read=lambda: seen, read_sandbox=AsyncMock(return_value=sandbox), read_pod=read_pod)
+    return await wait_for_exit(locator, None, "main")
+
+
+@pytest.mark.parametrize(
+    ("sandbox", "expected"),
+    [
+        (a_finished_sandbox(exitCode=0), Exit(0, "Completed", "")),
+        (a_finished_sandbox(exitCode=3), Exit(3, "Error", "")),
+        (a_finished_sandbox(exitCode=0, oomKilled=True), Exit(0, "OOMKilled", "")),
+        (a_finished_sandbox(["main"], exitCode=3), Exit(3, "Error", "")),
+        (a_finished_sandbox(["main", "upload"], exitCode=0), Exit(0, "Completed", "")),
+    ],
+)
+async def test_wait_exit_returns_the_result_in_the_status_once_the_pod_is_gone(sandbox, expected):
+    assert await wait_for_exit_in(sandbox) == expected
+
+
+@pytest.mark.parametrize(
+    "sandbox",
+    [a_finished_sandbox(), a_finished_sandbox(oomKilled=True), a_finished_sandbox(["main", "upload"], exitCode=3)],
+    ids=["lost", "lost after a kill", "perhaps another container's"],
+)
+async def test_wait_exit_raises_without_a_pod_if_the_status_lacks_the_programs_code(sandbox):
+    with pytest.raises(SandboxNotFound):
+        await wait_for_exit_in(sandbox)
+
+
+async def test_wait_exit_raises_for_a_pod_past_its_deadline_unless_its_program_had_ended_in_time():
+    pod = an_ended_pod(0, "Completed")
+    pod["status"]["reason"] = "DeadlineExceeded"
+
+    with pytest.raises(SandboxFailed) as raised:
+        await wait_for_exit_in(a_finished_sandbox(), pod)
+
+    assert raised.value.reason == "DeadlineExceeded"
+    assert await wait_for_exit_in(a_finished_sandbox(exitCode=0), pod) == Exit(0, "Completed", "")

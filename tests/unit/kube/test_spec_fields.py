@@ -63,6 +63,7 @@ FIELDS = {
     "imagePullPolicy": SpecField(REJECTED, GUARDED, "Never"),
     "runtimeClassName": SpecField(REJECTED, GUARDED, "gvisor"),
     "allowPrivilegeEscalation": SpecField(REJECTED, GUARDED, True),
+    "activeDeadlineSeconds": SpecField(REJECTED, GUARDED, 60),
     "network": SpecField(APPLIES, GUARDED, "Isolated"),
     "allowedHosts": SpecField(APPLIES_TO_SANDBOX, GUARDED, ["pypi.org"]),
     "recovery": SpecField(APPLIES_TO_SANDBOX, ORIGINAL, "Recreate"),

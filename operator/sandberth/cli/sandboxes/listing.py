@@ -1,6 +1,7 @@
 """`sandberth list`: lists Sandboxes with their state and the reason for it."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Annotated, Any
 
@@ -19,6 +20,7 @@ from sandberth.kube.newfields import MEMORY_LIMIT
 
 QUALIFIED = f"sandbox.{names.GROUP}/"  # The prefix of names in `-o name` output, as in kubectl.
 _KINDS = {"sandbox", "sandboxes", f"sandbox.{names.GROUP}", f"sandboxes.{names.GROUP}"}
+_RESULT_COLUMNS = (Column("EXIT CODE", is_number=True, is_wide=True), Column("OOM KILLED", is_wide=True))
 _COLUMNS = (
     Column("NAME"),
     Column("PHASE"),
@@ -32,6 +34,7 @@ _COLUMNS = (
     Column("POD IP", is_wide=True),
     Column("SCORE", is_number=True, is_wide=True),
     Column("MEMORY LIMIT", is_number=True, is_wide=True),
+    *_RESULT_COLUMNS,
     Column("MESSAGE", folds=True, is_wide=True),
 )
 _PHASE_STYLES: dict[str, str] = {
@@ -78,13 +81,22 @@ def list_sandboxes(
         place = f"namespace {where}" if where else "any namespace"
         typer.echo(f"there are no Sandboxes{narrowed} in {place}", err=True)
         return
+    columns = _columns_for(shown)
     print_answer(
         output,
-        (Column("NAMESPACE"), *_COLUMNS) if all_namespaces else _COLUMNS,
+        (Column("NAMESPACE"), *columns) if all_namespaces else columns,
         [row(sandbox, datetime.now(UTC), with_namespace=all_namespaces) for sandbox in shown],
         {"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}, "items": shown},
         [f"{QUALIFIED}{sandbox['metadata']['name']}" for sandbox in shown],
     )
+
+
+def _columns_for(sandboxes: Iterable[Mapping[str, Any]]) -> tuple[Column, ...]:
+    """Show the programs' results even without `--output wide`, if there are any."""
+    statuses = (sandbox.get("status") or {} for sandbox in sandboxes)
+    if not any("exitCode" in status or "oomKilled" in status for status in statuses):
+        return _COLUMNS
+    return tuple(replace(column, is_wide=False) if column in _RESULT_COLUMNS else column for column in _COLUMNS)
 
 
 def name_of(words: list[str], command: str = "") -> str:
@@ -130,6 +142,8 @@ def row(sandbox: Mapping[str, Any], now: datetime, *, with_namespace: bool = Fal
         _text(status.get("podIP")),
         None if decision.get("score") is None else f"{decision['score']:.4g}",
         None if limit is None else readable_memory(str(limit)),
+        _text(status.get("exitCode")),
+        "true" if status.get("oomKilled") else None,
         _text(cause.get("message")),
     )
     return (metadata.get("namespace", ""), *cells) if with_namespace else cells

@@ -34,7 +34,8 @@ def quota_demand(spec: SandboxSpec) -> QuotaDemand:
     amounts = [spec.resources.to_api(), pod.get("resources")]
     amounts += [container.get("resources") for container in containers]
     runtime_class = pod.get("runtimeClassName", spec.runtime_class_name)
-    scopes = [runtime_class, pod.get("activeDeadlineSeconds") is None, pod.get("affinity") is None]
+    deadline = pod.get("activeDeadlineSeconds", spec.active_deadline_seconds)
+    scopes = [runtime_class, deadline is None, pod.get("affinity") is None]
     digest = hash(msgspec.json.encode((amounts, scopes), order="sorted"))
     return QuotaDemand(str(pod.get("priorityClassName") or ""), digest)
 

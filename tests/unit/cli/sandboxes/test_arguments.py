@@ -219,6 +219,19 @@ def test_run_command_takes_runtime_and_pull_policy_as_kubectl_and_docker_spell_t
 
 
 @pytest.mark.parametrize(
+    ("duration", "seconds"), [("90", 90), ("1h30m", 5400), ("48h", 172_800), ("500ms", 1), ("0", None), ("", None)]
+)
+def test_run_command_takes_a_time_limit_or_rejects_it(monkeypatch, duration, seconds):
+    seen = {}
+    monkeypatch.setattr(run, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
+
+    done = CliRunner().invoke(build_app(), ["run", "--active-deadline", duration, "image"], catch_exceptions=False)
+
+    assert (seen.get("active_deadline_seconds"), done.exit_code) == (seconds, 0 if seconds else 2)
+
+
+@pytest.mark.parametrize(
     ("line", "network", "warns"),
     [
         *((f"--network {each.lower()} image app", each, False) for each in Network),

@@ -97,11 +97,11 @@ def test_list_command_shows_phase_and_reason_and_leaves_unknown_values_empty() -
 
     assert cells[:5] == ("team", "box", Styled("Pending", "yellow"), None, None)
     assert cells[7:9] == ("2m30s", "NoEligibleNode")
-    assert blank == ("box", None, None, None, None, None, "2m30s", None, "0", None, None, None, None)
+    assert blank == ("box", None, None, None, None, None, "2m30s", None, "0", *[None] * 6)
 
 
 def test_list_command_shows_a_memory_limit_in_a_readable_unit() -> None:
-    assert row(NEW | {"spec": {"resources": {"memoryLimit": 2**32}}}, NOW)[-2] == "4Gi"
+    assert row(NEW | {"spec": {"resources": {"memoryLimit": 2**32}}}, NOW)[11] == "4Gi"
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,5 @@
 """Stops Sandboxes and their attempts: shutdown time, final status, removal after the TTL, and suspension."""
 
-import logging
 from dataclasses import dataclass, field
 
 from sandberth.control.cache.cluster import State
@@ -14,13 +13,12 @@ from sandberth.control.sandboxes.reconcile.stages import Attempt, Stage
 from sandberth.control.sandboxes.reconcile.steps import seconds_until_shutdown
 from sandberth.control.sandboxes.reconcile.work import Work
 from sandberth.control.sandboxes.status import building as statuses
+from sandberth.control.sandboxes.status.endlog import log_shutdown
 from sandberth.control.sandboxes.status.writer import StatusWriter
 from sandberth.control.sandboxes.waiting.queues import WaitQueues
-from sandberth.control.telemetry.logfilter import NEVER_SUPPRESS
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
 
-LOG = logging.getLogger(__name__)
 _MAX_CLOCK_SKEW_SECONDS = 86_400.0
 _RECHECK_SECONDS = 1.0
 # A Pod in which only sidecars still run stays this long, so that clients can read the exit code and the log.
@@ -87,9 +85,7 @@ class LifetimeEnforcer:
         pod = attempt.existing_pod
         if pod is not None and (pod.terminal or attempt.stage is Stage.SUSPENDED):
             pod = None  # The Pod's end must not be recorded as the Sandbox's.
-        result = await self.finish(work, after_shutdown_time(work.sandbox, pod), pod)
-        _log_shutdown(work, "ended")
-        return result
+        return await self.finish(work, after_shutdown_time(work.sandbox, pod), pod)
 
     async def terminate(self, work: Work, pod: PodFacts | None) -> Result:
         if pod is None:
@@ -120,7 +116,7 @@ class LifetimeEnforcer:
         work.notes.deleted_version = version
         is_expired = seconds_until_shutdown(work.sandbox, self._state.wall_s()) <= 0
         if is_expired and work.sandbox.spec.lifetime.shutdown_policy == "Delete":
-            _log_shutdown(work, "deleted")
+            log_shutdown(work, "deleted")
         return DONE
 
     async def clean_up(self, work: Work, pod: PodFacts | None) -> Result:
@@ -198,11 +194,3 @@ class LifetimeEnforcer:
         if pod is None or pod.deleting or pod.namespace != work.sandbox.namespace:
             return None
         return pod
-
-
-def _log_shutdown(work: Work, action: str) -> None:
-    """Log both times, because a clock that is ahead would otherwise end Sandboxes without a trace."""
-    sandbox = work.sandbox
-    text = "Sandbox %s/%s: %s at its shutdown time, %s; the operator's clock says %s."
-    shutdown_time = sandbox.spec.lifetime.shutdown_time
-    LOG.info(text, sandbox.namespace, sandbox.name, action, shutdown_time, work.now, extra=NEVER_SUPPRESS)

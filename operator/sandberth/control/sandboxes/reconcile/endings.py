@@ -129,7 +129,7 @@ def cause_of(pod: PodFacts) -> Cause:  # noqa: PLR0911 - Each cause has its own 
         return Cause.OWN_FAULT
     if pod.message.startswith(LOW_ON_RESOURCE) or pod.disruption_message.startswith(LOW_ON_RESOURCE):
         return Cause.NODE_RAN_SHORT
-    if pod.reason == "DeadlineExceeded" and pod.phase == "Failed":
+    if pod.has_run_out_of_time:
         return Cause.OWN_FAULT
     was_told_to_stop = (pod.deleting or pod.disruption is not None) and not pod.ended_by_itself
     if was_told_to_stop or pod.reason in _LOSSES or pod.exit_reason in UNSEEN_EXITS:
