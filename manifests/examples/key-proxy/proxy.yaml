@@ -16,6 +16,8 @@ spec:
         runAsNonRoot: true
         runAsUser: 101
         seccompProfile: {type: RuntimeDefault}
+        # Linux sends the first keep-alive after two hours, but a NAT may forget a silent connection within minutes.
+        sysctls: [{name: net.ipv4.tcp_keepalive_time, value: "60"}]
       containers:
       - name: nginx
         image: nginx:1.31-alpine

@@ -7,12 +7,7 @@ import pytest
 from tests.support import debian, delayedlink
 from tests.support.gateway import HOST, OWN_HOST, RAW_HOST, SANDBOXES, can_make_networks, gateway_bed, wait_until
 from tests.support.nginx import running_nginx
-
-
-def require(is_there, reason):
-    """Fail in CI if something is missing, and skip the test elsewhere."""
-    if not is_there:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(reason)
+from tests.support.requirements import require
 
 
 @pytest.fixture(scope="session", autouse=True)
