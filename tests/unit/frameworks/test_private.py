@@ -9,9 +9,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sandberth.client.fields import idle_fields, sandbox_body
+from sandberth.client.private import Private, SecretRefusedError, create_secret, hidden
 from sandberth.frameworks.evaluations.compose import compose_plan
 from sandberth.frameworks.evaluations.plan import ConfigError, Image
-from sandberth.frameworks.evaluations.private import Private, SecretRefusedError, create_secret, hidden
 from sandberth.frameworks.evaluations.reserving import as_template
 from sandberth.frameworks.inspect_ai.framework import INSPECT
 from sandberth.kube.api.errors import ApiError, NotConnected

@@ -7,10 +7,10 @@ from functools import partial
 
 import pytest
 
+from sandberth.client.private import Private
 from sandberth.frameworks.evaluations import endings
 from sandberth.frameworks.evaluations.compose import compose_plan
 from sandberth.frameworks.evaluations.plan import ConfigError, Service
-from sandberth.frameworks.evaluations.private import Private
 from sandberth.frameworks.evaluations.running import SampleLostError
 from sandberth.frameworks.inspect_ai.framework import INSPECT
 from tests.support.inspect_fakes import Cluster

@@ -9,9 +9,9 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any, NoReturn
 
+from sandberth.client.private import derived
 from sandberth.frameworks.evaluations.framework import Framework
 from sandberth.frameworks.evaluations.plan import ConfigError
-from sandberth.frameworks.evaluations.private import derived
 from sandberth.frameworks.evaluations.variables import Variables
 
 _MANIFEST_FIX = ", or use a Sandbox manifest with a podTemplate instead of the Compose file"
