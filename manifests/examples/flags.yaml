@@ -1,6 +1,7 @@
 # The flags of the article that Sandberth is based on, each at its default. Change a value, and apply your copy:
 #   kubectl apply -f flags.yaml
-# Upgrades keep what you apply, unless your overlay has this ConfigMap too.
+# Upgrades keep what you apply, unless your overlay has this ConfigMap too,
+# or `kubectl apply --prune` selects its label.
 # `sandberth flags` lists all flags, and docs/configuration.md explains them.
 apiVersion: v1
 kind: ConfigMap
