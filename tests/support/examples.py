@@ -13,9 +13,13 @@ FILES = sorted([*ROOT.glob("manifests/examples/**/*.yaml"), *ROOT.glob("docs/exa
 HERE_DOCUMENT = re.compile(r"<<'?(?P<end>\w+)'?\n(?P<text>apiVersion.*?)^(?P=end)$", re.MULTILINE | re.DOTALL)
 
 
+def name_of(example):
+    return example["metadata"].get("name") or example["metadata"]["generateName"]
+
+
 def objects_in(path):
     if path.suffix == ".yaml":
-        return list(yaml.safe_load_all(path.read_text()))
+        return [item for each in yaml.safe_load_all(path.read_text()) for item in each.get("items", [each])]
     found = documents.objects(path)
     for match in HERE_DOCUMENT.finditer(path.read_text()):
         found += yaml.safe_load_all(match["text"])

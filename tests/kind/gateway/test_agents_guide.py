@@ -48,12 +48,13 @@ def test_agent_gets_a_secret_as_a_variable_and_can_read_its_cpu_time(cluster, cl
     run_example("secretKeyRef", agent | {"my-agent:1.0": IMAGE, "github.com": MODEL}, client=client)
 
 
-def test_new_driver_collects_the_result_of_an_agent(cluster, client, capsys):
+def test_new_driver_collects_the_result_of_an_agent(cluster, client):
     command = ["sh", "-c", "sleep 3; getent ahostsv4 other.test; echo done; exit 7"]
-    agent = {'"my-agent:1.0", cpu=1, memory="1Gi"': f'{IMAGE!r}, command={command!r}, cpu="200m", memory="64Mi"'}
+    fields = {"cpu": "200m", "memory": "64Mi", "allowed_hosts": [], "keep_alive": True}
     with Client(kubeconfig=cluster.kind.kubeconfig, namespace=client.namespace) as first_driver:
-        run_example("client.create", agent, client=first_driver)
+        first_driver.create(name="agent", image=IMAGE, command=command, **fields)
 
-    run_example("client.list", {}, client=client)
+    agent = client.get("agent", keep_alive=True).wait("finished", timeout=None)
 
-    assert capsys.readouterr().out == "7 done\n ('other.test is not in spec.allowedHosts',)\n"
+    assert (agent.wait_exit().code, agent.logs()) == (7, "done\n")
+    assert agent.hosts().refused == ("other.test is not in spec.allowedHosts",)

@@ -7,7 +7,7 @@ import pytest
 
 from sandberth.kube.names import API_VERSION, SANDBOX_KIND, SANDBOXPOOL_KIND
 from sandberth.lab.cluster.kind.configuration import MIN_NODE_SIZE
-from tests.support.examples import FILES, PAGES, ROOT, objects_in
+from tests.support.examples import FILES, PAGES, ROOT, name_of, objects_in
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
@@ -32,7 +32,7 @@ def examples(kind):
         for each in objects_in(path):
             if path == SAMPLES or each.get("apiVersion") != API_VERSION or each["kind"] != kind:
                 continue
-            name = f"{path.name}:{each['metadata']['name']}"
+            name = f"{path.name}:{name_of(each)}"
             if name not in NEED_SPECIAL_NODES:
                 found.append(pytest.param(each["spec"], id=name))
     return found

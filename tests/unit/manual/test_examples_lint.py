@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from sandberth.kube.names import API_VERSION
-from tests.support.examples import FILES, PAGES, ROOT, objects_in
+from tests.support.examples import FILES, PAGES, ROOT, name_of, objects_in
 
 TYPES = {
     "object": [dict],
@@ -19,7 +19,7 @@ TYPES = {
     "boolean": [bool],
 }
 EXAMPLES = [
-    pytest.param(each, id=f"{path.relative_to(ROOT)}:{each['metadata']['name']}")
+    pytest.param(each, id=f"{path.relative_to(ROOT)}:{name_of(each)}")
     for path in [*PAGES, *FILES]
     for each in objects_in(path)
     if each.get("apiVersion") == API_VERSION
