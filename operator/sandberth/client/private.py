@@ -2,11 +2,12 @@
 
 Such a value has the type `Private`, and so has each text that it is substituted into. A container that only waits gets
 its private variables with each command, which needs no permission and suits a warm pool. For a program that Kubernetes
-starts, a plan holds them unescaped until `hidden` moves them into a Secret, which is deleted with its Sandbox.
+starts, the fields hold them unescaped until `hidden` moves them into a Secret, which is deleted with its Sandbox.
+`sandberth run` and the adapters for evaluations use this module. It is no part of the public API.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from sandberth.client import AsyncClient, AsyncSandbox, SandberthError, SandboxFields
 from sandberth.client.expansion import Escaped, literal
@@ -26,7 +27,16 @@ class Private(str):
 
 
 class SecretRefusedError(SandberthError):
-    """The cluster refuses the Secret that a sample needs."""
+    """The cluster refuses the Secret that a Sandbox needs."""
+
+
+class SecretPurpose(NamedTuple):
+    """What the error for a refused Secret tells the user."""
+
+    need: str
+    """Who needs which value from the user's environment."""
+    alternative: str
+    """How to do without the Secret."""
 
 
 def as_private(values: Mapping[str, str]) -> dict[str, str]:
@@ -48,7 +58,11 @@ def escaped(text: str) -> str:
 
 
 def hidden(fields: SandboxFields, secret_name: str) -> tuple[SandboxFields, dict[str, str]]:
-    """Return fields that refer to a Secret in place of their private values, and the content of that Secret."""
+    """Return fields that refer to a Secret in place of their private values, and the content of that Secret.
+
+    Unless that content is empty, the Sandbox starts only with `start_with_secret`. The Secret's name must be random,
+    because the Secret of a deleted Sandbox stays until the garbage collector gets to it.
+    """
     content: dict[str, str] = {}
 
     def entry(name: str, value: str) -> dict[str, Any]:
@@ -74,7 +88,12 @@ def hidden(fields: SandboxFields, secret_name: str) -> tuple[SandboxFields, dict
 
     if not _holds_private(fields):  # A Sandbox manifest never does, and can have any form.
         return fields, content
-    return _plain(_with_containers(fields, hide)), content
+    fields = _plain(_with_containers(fields, hide))
+    if content:
+        # The Sandbox owns the Secret, so it comes first. But a Pod that overtakes its Secret starts 13 s late, or is
+        # refused by a policy that looks the Secret up.
+        fields["suspended"] = True
+    return fields, content
 
 
 def _variables_of(container: Mapping[str, Any]) -> dict[str, str]:
@@ -107,11 +126,16 @@ def _plain(value: Any) -> Any:
     return str.__str__(value) if isinstance(value, Private) else value
 
 
-async def create_secret(client: AsyncClient, sandbox: AsyncSandbox, content: Mapping[str, str]) -> None:
-    """Create a Secret that has a Sandbox's name and labels, and is deleted with it. Raises SecretRefusedError."""
+async def start_with_secret(
+    client: AsyncClient, sandbox: AsyncSandbox, name: str, content: Mapping[str, str], purpose: SecretPurpose
+) -> None:
+    """Create the Secret that `hidden` has returned, and let its Sandbox start. Raises SecretRefusedError.
+
+    The Secret has the Sandbox's labels, and is deleted with it.
+    """
     owner = {"apiVersion": API_VERSION, "kind": SANDBOX_KIND, "name": sandbox.name, "uid": sandbox.uid}
-    labels = sandbox.manifest["metadata"]["labels"]
-    metadata = {"name": sandbox.name, "labels": labels, "ownerReferences": [owner]}
+    labels = sandbox.manifest["metadata"].get("labels", {})
+    metadata = {"name": name, "labels": labels, "ownerReferences": [owner]}
     body = {"metadata": metadata, "immutable": True, "stringData": content}
 
     async def send(connection: Connection) -> None:
@@ -121,18 +145,18 @@ async def create_secret(client: AsyncClient, sandbox: AsyncSandbox, content: Map
             if error.already_exists:
                 return  # The name is random, so a try whose response was lost has created it.
             if client.api.outages.is_final(error):  # A starting API server answers 403 to requests that it allows.
-                raise SecretRefusedError(_explanation_of(error)) from error
+                raise SecretRefusedError(_explanation_of(error, purpose)) from error
             raise
 
-    await client.api.send("create", "secrets", client.namespace, send, name=sandbox.name, lane=Lane.CREATES)
+    await client.api.send("create", "secrets", client.namespace, send, name=name, lane=Lane.CREATES)
+    await sandbox.resume(until=None)
 
 
-def _explanation_of(refusal: ApiError) -> str:
-    need = "a service needs a value from your environment, which only a Secret can hide"
-    problem = f"{need}, but the cluster refuses it: {refusal.message.strip().rstrip('.')}"
-    alternative = "If the value is harmless, you can instead write it into the task"
+def _explanation_of(refusal: ApiError, purpose: SecretPurpose) -> str:
+    cause = refusal.message.strip().rstrip(".")
+    problem = f"{purpose.need}, which only a Secret can hide, but the cluster refuses it: {cause}"
     if refusal.lacks_permission:
-        return f"{problem}. Ask for the right that {_ROLE_FILE} gives a team's members. {alternative}"
+        return f"{problem}. Ask for the right that {_ROLE_FILE} gives a team's members. {purpose.alternative}"
     if "exceeded quota" in refusal.message:
-        return f"{problem}. Ask for a quota that allows at least as many more Secrets as samples run at once"
-    return f"{problem}. {alternative}"
+        return f"{problem}. Ask for a quota that allows one more Secret for each such Sandbox. {purpose.alternative}"
+    return f"{problem}. {purpose.alternative}"

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sandberth.client.fields import idle_fields, sandbox_body
-from sandberth.client.private import Private, SecretRefusedError, create_secret, hidden
+from sandberth.client.private import Private, SecretPurpose, SecretRefusedError, hidden, start_with_secret
 from sandberth.frameworks.evaluations.compose import compose_plan
 from sandberth.frameworks.evaluations.plan import ConfigError, Image
 from sandberth.frameworks.evaluations.reserving import as_template
@@ -182,8 +182,9 @@ async def test_creation_of_a_secret_survives_the_403_of_a_starting_server(monkey
     async with VirtualPlane(monkeypatch).client() as client:
         sandbox = await client.create(image="a:1", cpu=1, memory="1Gi", labels={"task": "a"})
         monkeypatch.setattr(await client.api.connection(), "post", post)
+        monkeypatch.setattr(type(sandbox), "resume", AsyncMock())
 
-        await create_secret(client, sandbox, {"0": KEY})
+        await start_with_secret(client, sandbox, "keys", {"0": KEY}, SecretPurpose("", ""))
 
     assert post.await_count == 3
 
