@@ -25,7 +25,7 @@ BATCH = EXAMPLE.with_name("batch")
 IMAGE = "sandberth-test-agent:1"
 # The agent asks the model, and edits a file, commits another and adds a binary one. It then runs its task.
 AGENT = """#!/bin/sh -e
-until wget -q -T 5 -O answer --post-data '{"stream": true}' "$ANTHROPIC_BASE_URL/v1/messages"; do sleep 1; done
+until timeout 20 wget -q -O answer --post-data '{"stream": true}' "$ANTHROPIC_BASE_URL/v1/messages"; do sleep 1; done
 git add answer && git -c user.name=agent -c user.email=agent@example.com commit --quiet --message answer
 echo edited >>README
 printf '\\377\\0\\r\\n' >binary
