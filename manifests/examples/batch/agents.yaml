@@ -7,6 +7,8 @@ items:
   metadata:
     generateName: fix-tests-
     labels: &labels {batch: nightly, uses-key-proxy: "true"}
+    # An older operator rejects this, instead of ignoring the time limit.
+    annotations: &annotations {sandberth.dev/requires-active-deadline-field: "true"}
   spec: &agent
     image: my-agent:1.0  # it needs sh, base64, git and the agent, and a git checkout as its working folder
     args:  # the agent's command line, for a shell
@@ -27,14 +29,16 @@ items:
     - sh
     - -c
     - |
-      base=$(git rev-parse HEAD) || exit
+      exec 2>&1  # A node keeps the order only within one stream, and the patch must come last.
+      base=$(git rev-parse HEAD) || exit 125
       trap : TERM  # When its time is up, this ends the wait instead of the script.
       sh -c "$1" &
       wait $!
       code=$?
       kill -KILL -1 2>/dev/null  # Nothing may change the files or write to the log from now on.
       rm -f "$(git rev-parse --git-path index.lock)"
-      git add --all && git diff-index --cached --binary "$base" >/tmp/patch || exit
+      git add --all --ignore-errors || code=125  # The patch is incomplete, and the log says why.
+      git diff-index --cached --binary "$base" >/tmp/patch || exit 125
       printf '\n<patch>%s</patch>\n' "$(base64 -w 0 /tmp/patch)"
       exit $code
     - agent
@@ -43,6 +47,7 @@ items:
   metadata:
     generateName: update-docs-
     labels: *labels
+    annotations: *annotations
   spec:
     <<: *agent
     args:

@@ -16,18 +16,25 @@ def collect(agent: Sandbox) -> str:
     finished = agent.status.condition("Finished")
     if finished is None:
         return "has not finished"
-    outcome = f"{agent.status.phase} ({finished.message})"
-    (RESULTS / f"{agent.name}.json").write_text(json.dumps(agent.manifest["status"]))
+    status_file = RESULTS / f"{agent.name}.json"
+    if status_file.exists():  # Its node may have dropped the log since.
+        return "was collected earlier"
+    saved = save_output(agent)
+    status_file.write_text(json.dumps(agent.manifest["status"]))
+    return f"{agent.status.phase} ({finished.message}), {saved}"
+
+
+def save_output(agent: Sandbox) -> str:
     try:
         log = agent.logs()
     except SandboxNotFound, SandboxNotRunning:  # Its Pod is gone, or its program never started.
-        return f"{outcome}, no log"
+        return "no log"
     (RESULTS / f"{agent.name}.log").write_text(log, encoding="utf-8")
     patch = PATCH.search(log)
     if patch is None:
-        return f"{outcome}, no patch"
+        return "a log but no patch"
     (RESULTS / f"{agent.name}.patch").write_bytes(base64.b64decode(patch[1]))
-    return outcome
+    return "a log and a patch"
 
 
 RESULTS.mkdir(exist_ok=True)

@@ -29,14 +29,14 @@ until timeout 20 wget -q -O answer --post-data '{"stream": true}' "$ANTHROPIC_BA
 git add answer && git -c user.name=agent -c user.email=agent@example.com commit --quiet --message answer
 echo edited >>README
 printf '\\377\\0\\r\\n' >binary
-printf 'worked, without a line break'
+printf 'worked, without a line break' >&2
 eval "$1"
 """
 TASKS = {
     "succeeds": "true",
     "fails": "exit 3",
     "memory": "exec tail /dev/zero",
-    "time": "trap 'exit 0' TERM; : >.git/index.lock; while :; do echo busy >&2; sleep 1; done",
+    "time": "trap 'exit 0' TERM; : >.git/index.lock; while :; do printf . >&2; sleep 1; done",
     "lost": "echo; echo waits; sleep 600",
 }
 
@@ -131,6 +131,8 @@ def test_batch_leaves_each_outcome_log_and_patch_that_exists(cluster, client, tm
         if name != "lost":
             assert "worked" in saved.with_suffix(".log").read_text()
             assert_is_the_agents_work(saved.with_suffix(".patch"), tmp_path / name)
+
+    assert collect(cluster, client.namespace, tmp_path).count("was collected earlier") == len(TASKS)
 
     with pytest.raises(SandboxFailed, match="DeadlineExceeded"):
         agents["time"].wait_exit()

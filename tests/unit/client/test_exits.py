@@ -93,10 +93,10 @@ def a_finished_sandbox(containers=(), **status):
     return Snapshot(body)
 
 
-async def wait_for_exit_in(sandbox, pod=None):
+async def wait_for_exit_in(sandbox, *pods):
     """Call `wait_exit` with a handle that last saw the Sandbox run."""
     seen = Snapshot(a_sandbox() | {"status": {"phase": "Running", "startedAt": "2030-01-01T00:00:00Z"}})
-    read_pod = AsyncMock(side_effect=[pod or SandboxNotFound("default", "box", "has no Pod")])
+    read_pod = AsyncMock(side_effect=[*pods, SandboxNotFound("default", "box", "has no Pod")])
     locator = SimpleNamespace(last_read=lambda: seen, read_sandbox=AsyncMock(return_value=sandbox), read_pod=read_pod)
     return await wait_for_exit(locator, None, "main")
 
@@ -134,3 +134,13 @@ async def test_wait_exit_raises_for_a_pod_past_its_deadline_unless_its_program_h
 
     assert raised.value.reason == "DeadlineExceeded"
     assert await wait_for_exit_in(a_finished_sandbox(exitCode=0), pod) == Exit(0, "Completed", "")
+
+
+@in_virtual_time
+async def test_wait_exit_raises_if_the_kubelet_reports_the_exit_before_the_deadline_that_caused_it():
+    stopped, reported = an_ended_pod(143, "Error", "Running"), an_ended_pod(143, "Error")
+    stopped["spec"]["activeDeadlineSeconds"] = 5
+    reported["status"]["reason"] = "DeadlineExceeded"
+
+    with pytest.raises(SandboxFailed, match="DeadlineExceeded"):
+        await wait_for_exit_in(a_finished_sandbox(), stopped, reported)

@@ -3,8 +3,10 @@
 from sandberth.control.sandboxes.reconcile.endings import Cause, Finish, cause_of
 from sandberth.kube.names import START_ERRORS, FinishedReason
 from sandberth.kube.podbuilding.building import container_names
-from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.pods import UNSEEN_EXITS, PodFacts
 from sandberth.kube.resources.sandbox import SandboxSpec
+
+_MADE_UP_EXITS = frozenset({*START_ERRORS, *UNSEEN_EXITS})  # With these reasons, the code comes from the node.
 
 
 def exit_code_of(finish: Finish, pod: PodFacts, spec: SandboxSpec) -> int | None:
@@ -19,7 +21,7 @@ def exit_code_of(finish: Finish, pod: PodFacts, spec: SandboxSpec) -> int | None
         return None
     own_names = container_names(spec)
     exits = (each.how for each in pod.exits if each.container in own_names)
-    return next((each.exit_code for each in exits if each.exit_code and each.reason not in START_ERRORS), None)
+    return next((each.exit_code for each in exits if each.exit_code and each.reason not in _MADE_UP_EXITS), None)
 
 
 def was_killed_for_memory(pod: PodFacts, spec: SandboxSpec) -> bool:

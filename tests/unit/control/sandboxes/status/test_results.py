@@ -140,6 +140,14 @@ async def test_injected_container_gives_neither_an_exit_code_nor_a_kill():
     assert result(harness) == ("Failed", 3, None)
 
 
+async def test_code_that_a_node_made_up_is_not_stored_even_if_an_injected_container_failed_first():
+    harness = await running()
+
+    await end(harness, "Failed", ended(1, name="proxy"), ended(255, "Unknown"))
+
+    assert result(harness) == ("Failed", None, None)
+
+
 async def test_sidecar_that_is_stopped_at_the_end_leaves_the_exit_code_0():
     harness = await running(**with_template("main", initContainers=[{"name": "db", "restartPolicy": "Always"}]))
 
@@ -162,10 +170,20 @@ async def test_kill_in_an_earlier_run_of_the_container_is_recorded():
 async def test_message_says_that_the_time_ran_out():
     harness = await running(activeDeadlineSeconds=60)
 
-    await end(harness, "Failed", ended(0, "Completed"), **PAST_DEADLINE)
+    await end(harness, "Failed", ended(143), **PAST_DEADLINE)
 
     assert harness.pod()["spec"]["activeDeadlineSeconds"] == 60
     assert message(harness).endswith("its time ran out, so raise activeDeadlineSeconds")
+    assert "143" not in message(harness)
+
+
+async def test_message_does_not_advise_more_time_if_the_program_never_started():
+    harness = Harness()
+    await harness.step(harness.apply(activeDeadlineSeconds=60))
+
+    await end(harness, "Failed", ended(137, "ContainerStatusUnknown"), **PAST_DEADLINE)
+
+    assert message(harness).endswith("before its program started; see its Pod's Events")
 
 
 async def test_log_line_is_never_dropped_and_leaves_out_what_the_program_wrote(caplog):
