@@ -3,20 +3,21 @@
 import asyncio
 import uuid
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from sandberth import __version__
 from sandberth.control.cache.cluster import State
 from sandberth.control.dashboard import problems
-from sandberth.control.dashboard.contact import ApiContact
+from sandberth.control.dashboard.contact import ApiContact, Outage
 from sandberth.control.dashboard.history import INTERVAL_SECONDS, ImbalanceHistory
 from sandberth.control.dashboard.pagedata import (
     Queues,
     Readiness,
     ServingProcess,
     outage_fields,
+    process_fields,
     recent_outage_fields,
     scoring_fields,
     snapshot,
@@ -27,6 +28,11 @@ from sandberth.control.dashboard.rows import Rows
 from sandberth.control.dashboard.server import DashboardServer
 from sandberth.control.telemetry.decisions import Entry
 from sandberth.core.placement.spread import Spread, cpu_spread
+
+
+class _KeptSnapshot(NamedTuple):
+    outage_since_s: float
+    document: dict[str, Any]
 
 
 class DashboardService:
@@ -49,6 +55,7 @@ class DashboardService:
         self._decisions = decisions or state.decisions.newest_first
         self._readiness = readiness
         self._contact = ApiContact(state)
+        self._kept: _KeptSnapshot | None = None
         self._rows = Rows()
         self._history = ImbalanceHistory()
         self._run_id = uuid.uuid4().hex
@@ -85,16 +92,29 @@ class DashboardService:
             return msgspec.json.encode(snapshot_without_data(process, cause))
 
         outage = self._contact.outage
-        document = self._snapshot(process, readiness, as_of_s=now_s if outage is None else outage.since_s)
-        if outage is not None:
-            document.update(outage_fields(outage.cause, now_s - outage.since_s))
+        if outage is None:
+            self._kept = None
+            document = self._snapshot(process, as_of_s=now_s)
+        else:
+            kept = self._keep_snapshot(process, outage)
+            document = kept | process_fields(process) | outage_fields(outage.cause, now_s - outage.since_s)
+        if readiness.problem is not None:
+            document["problems"] = [f"This replica is not ready: {readiness.problem}", *document["problems"]]
         if (recent := self._contact.recent_outage()) is not None:
             document.update(recent_outage_fields(recent.began_s, recent.ended_s))
-        if process.role == "scoring":
-            document.update(scoring_fields(state.fleet, state.flags, state.flag_defaults))
         return msgspec.json.encode(document)
 
-    def _snapshot(self, process: ServingProcess, readiness: Readiness, as_of_s: float) -> dict[str, Any]:
+    def _keep_snapshot(self, process: ServingProcess, outage: Outage) -> dict[str, Any]:
+        """Take one snapshot for each outage, and return it for as long as that lasts.
+
+        Sandboxes that wait for quota go on trying, and each reserves room until its create is answered. The bars and
+        counts would move with these tries, under a banner that calls the data minutes old.
+        """
+        if self._kept is None or self._kept.outage_since_s != outage.since_s:
+            self._kept = _KeptSnapshot(outage.since_s, self._snapshot(process, as_of_s=outage.since_s))
+        return self._kept.document
+
+    def _snapshot(self, process: ServingProcess, as_of_s: float) -> dict[str, Any]:
         state = self._state
         queues = self._queues()
         pools = pool_rows(state.stores.pools)
@@ -104,13 +124,12 @@ class DashboardService:
             now_s=as_of_s,
             pool_uids=state.stores.pools,
         )
-        found = [] if readiness.problem is None else [f"This replica is not ready: {readiness.problem}"]
-        found += problems.flag_problems((*state.ignored_flags, *state.implausible_flags))
+        found = problems.flag_problems((*state.ignored_flags, *state.implausible_flags))
         found += self._node_problems(as_of_s)
         found += problems.deleted_node_problems(state.ledger.sandboxes_without_node())
         found += problems.pool_problems(pools)
         found += problems.waiting_problems(queues.waiting)
-        return snapshot(
+        document = snapshot(
             process,
             queues=queues,
             rows=rows,
@@ -124,6 +143,9 @@ class DashboardService:
             entries=self._decisions(),
             history_interval_seconds=INTERVAL_SECONDS,
         )
+        if process.role == "scoring":
+            document.update(scoring_fields(state.fleet, state.flags, state.flag_defaults))
+        return document
 
     def _node_problems(self, as_of_s: float) -> list[str]:
         contact = self._contact

@@ -69,6 +69,10 @@ def snapshot_without_data(process: ServingProcess, cause: str) -> dict[str, Any]
     return {"process": _process(process), "outage": {"cause": cause, "ageSeconds": None}}
 
 
+def process_fields(process: ServingProcess) -> dict[str, Any]:
+    return {"process": _process(process)}
+
+
 def outage_fields(cause: str, age_seconds: float) -> dict[str, Any]:
     return {"outage": {"cause": cause, "ageSeconds": int(age_seconds)}}
 

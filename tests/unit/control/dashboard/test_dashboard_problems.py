@@ -149,6 +149,49 @@ async def test_figures_do_not_change_while_creates_get_no_answer():
 
 
 @in_virtual_time
+async def test_only_the_outage_and_the_process_change_while_the_api_server_is_away():
+    async def fail(_body):
+        raise Unreachable("POST", "/api/v1/pods", ConnectionResetError())
+
+    readiness = Readiness()
+    async with dashboard(lambda: readiness) as (cluster, snapshot):
+        cluster.api.quotas["team"] = 0
+        for number in range(1, 6):
+            cluster.submit("team", f"box-{number}", a_spec(cpu=f"{number}00m"))
+        await asyncio.sleep(5)
+        cluster.reporters["a"].cancel()
+        cluster.api.create_pod = fail
+        answer_reads(cluster, REFUSED)
+        await asyncio.sleep(7)
+        first = snapshot()
+
+        await asyncio.sleep(45)
+        later = snapshot()
+        readiness = Readiness(problem="nodes cannot be read")
+
+        assert {key for key in first if later[key] != first[key]} == {"outage", "process"}
+        for _ in range(2):
+            assert snapshot()["problems"] == ["This replica is not ready: nodes cannot be read", *first["problems"]]
+
+
+@in_virtual_time
+async def test_second_outage_shows_what_has_changed_since_the_first_even_if_nobody_has_looked():
+    async with dashboard() as (cluster, snapshot):
+        cluster.reporters["a"].cancel()
+        answer_reads(cluster, REFUSED)
+        await asyncio.sleep(10)
+        first = snapshot()
+        cluster.submit("team", "box", a_spec())
+
+        await asyncio.sleep(20)
+        second = snapshot()
+
+        assert first["outage"]
+        assert second["outage"]
+        assert (first["totals"]["sandboxes"], second["totals"]["sandboxes"]) == (0, 1)
+
+
+@in_virtual_time
 async def test_waiting_line_stops_blaming_nodes_as_soon_as_they_are_ready_again():
     async with dashboard() as (cluster, snapshot):
         cluster.add_other_pod("a", memory="15Gi")
