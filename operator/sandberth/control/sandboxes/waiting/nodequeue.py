@@ -15,6 +15,8 @@ within the "limit" of 100 retries a second.
     an event above, or a head       a round                   0.1 s for each further   the limit
     leaves while some are blocked                             group, up to 5 s
 
+    a node is deleted               as in the row above
+
     room may be anywhere, as after  a round                   50 ms                    the limit
     a change of flags or a dry run
 
@@ -116,6 +118,10 @@ class NodeQueue:
 
     def schedule_round(self) -> None:
         self._rounds.schedule()
+
+    def schedule_follow_up(self) -> None:
+        """Ask for a round that will probably place nobody, and so can wait for a few seconds."""
+        self._rounds.schedule_follow_up()
 
     def recheck_later(self) -> None:
         """Note that a Sandbox is blocked, so that a round follows even if nothing happens."""

@@ -225,6 +225,44 @@ async def test_view_tells_a_mistyped_label_from_that_of_a_cordoned_node_and_show
     assert "ssd" not in text
 
 
+@VIEWS
+@pytest.mark.parametrize("is_cordoned", [True, False], ids=["cordoned", "open"])
+@in_virtual_time
+async def test_view_stops_counting_a_node_once_it_is_deleted(view, is_cordoned):
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.add_node("b")
+        cluster.cordon("b", is_cordoned=is_cordoned)
+        await asyncio.sleep(1)
+        submit(cluster, 12, SELECTIVE)
+        await asyncio.sleep(LONG_WAIT_SECONDS)
+
+        cluster.remove_node("b")
+        await asyncio.sleep(1)
+
+        (line,) = view(cluster)
+        assert "0 of 1 nodes are eligible: 1 NodeSelectorMismatch;" in line
+
+
+@in_virtual_time
+async def test_burst_of_deleted_nodes_costs_two_writes_for_all_equal_sandboxes():
+    async with virtual_cluster() as cluster:
+        for number in range(21):
+            cluster.add_node(f"node-{number}")
+        await asyncio.sleep(1)
+        submit(cluster, 12, SELECTIVE)
+        await asyncio.sleep(15)
+        writes = cluster.api.put_sandbox_status = mock.AsyncMock(side_effect=cluster.api.put_sandbox_status)
+
+        for number in range(20):
+            cluster.remove_node(f"node-{number}")
+            await asyncio.sleep(0.2)
+        await asyncio.sleep(10)
+
+        assert writes.call_count == 2
+        assert cluster.message_of("team", "box-11").startswith("0 of 1 nodes")
+
+
 @in_virtual_time
 async def test_standby_quotes_no_message_because_it_cannot_know_which_is_current():
     async with virtual_cluster() as cluster:
