@@ -263,6 +263,38 @@ async def test_burst_of_deleted_nodes_costs_two_writes_for_all_equal_sandboxes()
         assert cluster.message_of("team", "box-11").startswith("0 of 1 nodes")
 
 
+def mistype_label_in_sandbox(cluster, selecting):
+    path = sandbox_path("team", "box")
+    cluster.api.objects[path]["spec"] |= selecting("disk", "sdd")
+    renew(cluster, "team", "box")
+
+
+def mistype_label_on_node(cluster, _selecting):
+    node = cluster.api.objects[node_path("b")]
+    node["metadata"]["labels"]["disk"] = "sdd"
+    cluster.api.store(node_path("b"), node)
+
+
+@pytest.mark.parametrize("mistype", [mistype_label_in_sandbox, mistype_label_on_node])
+@pytest.mark.parametrize("selecting", [with_selector, with_affinity])
+@in_virtual_time
+async def test_label_that_is_edited_into_a_typo_gets_its_remark_although_the_counts_stay(selecting, mistype):
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a")
+        cluster.add_node("b")
+        cluster.api.objects[node_path("b")]["spec"] = {"taints": [{"key": "storage", "effect": "NoSchedule"}]}
+        add_label(cluster, "b")
+        await asyncio.sleep(1)
+        cluster.submit("team", "box", selecting("disk", "ssd"))
+        await asyncio.sleep(15)
+        before = cluster.message_of("team", "box")
+
+        mistype(cluster, selecting)
+        await asyncio.sleep(1)
+
+        assert cluster.message_of("team", "box") == f"{before}; no node matches its selector for disk"
+
+
 @in_virtual_time
 async def test_standby_quotes_no_message_because_it_cannot_know_which_is_current():
     async with virtual_cluster() as cluster:
