@@ -125,6 +125,8 @@ class DashboardService:
             pool_uids=state.stores.pools,
         )
         found = problems.flag_problems((*state.ignored_flags, *state.implausible_flags))
+        if state.lacks_flags_configmap:
+            found.append(problems.missing_flags_problem(state.settings.namespace))
         found += self._node_problems(as_of_s)
         found += problems.deleted_node_problems(state.ledger.sandboxes_without_node())
         found += problems.pool_problems(pools)

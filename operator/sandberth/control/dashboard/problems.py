@@ -8,7 +8,7 @@ from sandberth.control.dashboard.pools import PoolRow
 from sandberth.control.nodes.conditions import problem_of
 from sandberth.core.placement.fleet import Node
 from sandberth.core.wording import counted
-from sandberth.kube.names import FreshReason
+from sandberth.kube.names import FLAGS_CONFIGMAP, FreshReason
 
 _MAX_PER_REASON = 3  # So a common problem cannot hide a rare one.
 _MAX_FURTHER_WAITS_PER_REASON = 50  # Every snapshot carries them, whether or not anybody looks.
@@ -16,6 +16,11 @@ _MAX_FURTHER_WAITS_PER_REASON = 50  # Every snapshot carries them, whether or no
 
 def flag_problems(warnings: Iterable[str]) -> list[str]:
     return [f"Flags: {warning}" for warning in warnings]
+
+
+def missing_flags_problem(namespace: str) -> str:
+    problem = f"there is no ConfigMap {namespace}/{FLAGS_CONFIGMAP}, so all flags have their defaults"
+    return f"Flags: {problem}; `sandberth flags set` creates it"
 
 
 def node_problems(nodes: Iterable[Node], now_s: float, *, expects_reports: bool) -> list[str]:

@@ -1,16 +1,19 @@
-"""Tests what the dashboard says about an outage of the API server, deleted nodes and failing pools."""
+"""Tests what the dashboard says about an outage of the API server, flags, deleted nodes and failing pools."""
 
 import asyncio
 import json
 from contextlib import asynccontextmanager
 from datetime import datetime
+from unittest.mock import Mock
 
 import pytest
 
+from sandberth.control.cache.flags import FlagSource
 from sandberth.control.dashboard.page import DashboardService
 from sandberth.control.dashboard.pagedata import Queues, Readiness
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.paths import node_path
+from tests.support.flagvalues import a_configmap
 from tests.support.virtualcluster import MISSING_IMAGE, a_spec, slower_polls, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
@@ -299,6 +302,40 @@ async def test_dashboard_shows_only_the_cause_until_the_cluster_is_read():
 async def test_dashboard_says_why_a_replica_that_has_read_the_cluster_is_not_ready():
     async with dashboard(lambda: Readiness(problem="reading nodes is rejected")) as (_, snapshot):
         assert snapshot()["problems"] == ["This replica is not ready: reading nodes is rejected"]
+
+
+@in_virtual_time
+async def test_deleted_configmap_of_flags_is_mentioned_until_it_is_back():
+    async with dashboard() as (cluster, snapshot):
+        source = FlagSource(cluster.leader.state, Mock())
+        source.observe(a_configmap(1, best_of_k_alpha="70"))
+
+        source.observe_deletion(a_configmap(2))
+        (problem,) = snapshot()["problems"]
+        source.observe(a_configmap(3))
+
+        assert "there is no ConfigMap sandberth-system/sandberth-flags, so all flags have their defaults" in problem
+        assert snapshot()["problems"] == []
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "advice"),
+    [
+        ("best-of-k-alpha", "0.5", "so write 50"),
+        ("best-of-k-alpha", "70%", "so write 70"),
+        ("best-of-k-max-overcommit", "4x", "so write 400"),
+        ("best-of-k-max-overcommit", "4", "set 400"),
+        ("best-of-k-alpha", "much", "must be a whole number"),
+    ],
+)
+@in_virtual_time
+async def test_wrong_flag_is_listed_once_with_its_advice(key, value, advice):
+    async with dashboard() as (cluster, snapshot):
+        FlagSource(cluster.leader.state, Mock()).observe(a_configmap(1, **{key: value}))
+
+        (problem,) = snapshot()["problems"]
+
+    assert advice in problem
 
 
 @in_virtual_time
