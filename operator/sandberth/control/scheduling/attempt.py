@@ -26,6 +26,7 @@ class OpenRequest:
     requirements: Requirements | None = None  # What the Pod was built from, to notice what admission changes.
     binds_pod_uid: str = ""  # If this is set, `body` is a Binding.
     announce: Callable[[], None] = lambda: None  # Logs and counts the placement, once the API server has accepted it.
+    on_pod_made: Callable[[], None] = lambda: None  # Unlike `announce`, it is also called for a Pod without a node.
     tries: int = 0
     sends_in_doubt: int = 0  # How often it was sent and not throttled. Each of these may have succeeded.
     began_s: float | None = None

@@ -7,6 +7,7 @@ That happens only when its Pod is about to be created, so one that waits can sti
 import logging
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import partial
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.reconcile.endings import Cause, Ending
@@ -16,6 +17,7 @@ from sandberth.control.sandboxes.status import building as statuses
 from sandberth.control.sandboxes.status.writer import StatusWriter
 from sandberth.control.sandboxes.waiting.queues import WaitQueues
 from sandberth.control.scheduling.admission import check_admission, is_admitted
+from sandberth.control.scheduling.attempt import OpenRequest
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.scheduling.neighbours import repelling_nodes
 from sandberth.control.scheduling.quota import quota_victims
@@ -60,15 +62,23 @@ class Claims:
         claim.awaits_warm_pod = isinstance(found, Miss) and found.reason is MissReason.NO_READY_POD
         return found
 
-    async def record_cold_start(self, work: Work, miss: Miss) -> None:
-        """Count a miss. If the pool could have served the Sandbox, rule out a claim for this attempt."""
-        work.notes.claim.awaits_warm_pod = False
-        self._count_miss(work, miss)
+    async def record_cold_start(self, work: Work, miss: Miss, request: OpenRequest) -> None:
+        """Rule out a claim for this attempt, if the pool could have served the Sandbox.
+
+        The miss counts once the cold start is stored: in the status, or else as the Pod that `request` creates. A quota
+        may reject that request for hours, and each new leader would otherwise count the same Sandbox again.
+        """
+        claim = work.notes.claim
+        claim.awaits_warm_pod = False
+        claim.missed_attempt = work.next_attempt
+        claim.miss_message = miss.message
         if miss.reason not in {MissReason.NO_READY_POD, MissReason.CLAIM_REJECTED}:
+            request.on_pod_made = partial(self._count_miss, work.sandbox.name, miss)
             return
         placement = work.status.placement or Decision()
         placement = placement.model_copy(update={"cold_attempt": work.next_attempt})
         await self._writer.write(work, work.status.model_copy(update={"placement": placement}))
+        self._count_miss(work.sandbox.name, miss)
 
     def has_warm_pods(self) -> bool:
         return bool(self._state.warm.pods)
@@ -178,14 +188,11 @@ class Claims:
         if not work.notes.pod.start_is_counted:
             state.metrics.count_start(state.now_s() - work.notes.attempts.first_seen_s, warm=True)
 
-    def _count_miss(self, work: Work, miss: Miss) -> None:
-        if work.notes.claim.missed_attempt != work.next_attempt:
-            self._state.metrics.pool_misses.labels(miss.reason).inc()
-            miss.cached_pool.misses += 1
-            miss.cached_pool.last_miss = statuses.shortened(f"Sandbox {work.sandbox.name}: {miss.detail}")
-            self._state.warm.notify(miss.cached_pool.pool.uid)
-        work.notes.claim.missed_attempt = work.next_attempt
-        work.notes.claim.miss_message = miss.message
+    def _count_miss(self, sandbox_name: str, miss: Miss) -> None:
+        self._state.metrics.pool_misses.labels(miss.reason).inc()
+        miss.cached_pool.misses += 1
+        miss.cached_pool.last_miss = statuses.shortened(f"Sandbox {sandbox_name}: {miss.detail}")
+        self._state.warm.notify(miss.cached_pool.pool.uid)
 
 
 def _kept_for_others(found: Hit | Miss) -> Miss:

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
+from sandberth.control.settings import Settings
 from sandberth.core.resources import Resources
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.paths import sandbox_path
+from sandberth.kube.api.paths import pool_path, sandbox_path
 from tests.support.builders import GIB
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
@@ -52,6 +53,45 @@ async def test_those_of_a_burst_that_must_wait_record_no_cold_start_and_count_as
         assert [cold_attempt(cluster, name) for name in names - cluster.running()] == [None] * 8
         registry = cluster.leader.state.metrics.registry
         assert registry.get_sample_value("sandberth_pool_misses_total", {"reason": "NoReadyPod"}) == 2
+
+
+def misses(cluster):
+    return cluster.api.objects[pool_path("team", "pool")]["status"]["misses"]
+
+
+@pytest.mark.parametrize("spec", [HALF_A_NODE, a_spec()], ids=["pool is empty", "pool differs"])
+@in_virtual_time
+async def test_sandbox_that_waits_for_quota_through_takeovers_counts_as_one_miss(spec):
+    async with virtual_cluster() as cluster:
+        await add_empty_pool(cluster)
+        cluster.api.quotas["team"] = 0
+        cluster.submit("team", "first", spec)
+        await asyncio.sleep(5)
+        cluster.submit("team", "behind", spec)
+
+        for _ in range(2):
+            await asyncio.sleep(15)
+            await cluster.restart()
+        del cluster.api.quotas["team"]
+        await asyncio.sleep(30)
+
+        assert cluster.running() == {"first", "behind"}
+        assert misses(cluster) == 2
+
+
+@in_virtual_time
+async def test_pod_without_a_node_counts_as_one_miss_also_after_it_is_bound():
+    async with virtual_cluster(settings=Settings(scheduler_after_seconds=0)) as cluster:
+        await add_empty_pool(cluster)
+        cluster.submit("team", "box", a_spec(memory="100Gi"))
+        await asyncio.sleep(5)
+        assert misses(cluster) == 1
+
+        cluster.add_node("large", memory="200Gi")
+        await asyncio.sleep(5)
+
+        assert cluster.running() == {"box"}
+        assert misses(cluster) == 1
 
 
 @pytest.mark.parametrize("error", [ApiError(409, "Conflict", "it has changed"), ApiError(504, "Timeout", "no answer")])
