@@ -1,6 +1,6 @@
 """Describes the actions that `decide` can return. `placer.py` carries them out."""
 
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from enum import Enum, auto
 from math import inf
 from typing import Any
@@ -103,7 +103,8 @@ class Wait:
 
     reason: PlacedReason | None
     message: str = ""
-    until: Until = Until.TIMER
+    _: KW_ONLY
+    until: Until
     retry_seconds: float = 10.0
     requirements: Requirements | None = None
     choice: NodeChoice | None = None
@@ -118,4 +119,4 @@ def rejected(reason: PlacedReason, message: str, requirements: Requirements | No
     """Return the wait of a Sandbox whose Pod the API server has rejected, or would reject."""
     if reason is PlacedReason.QUOTA_EXCEEDED and (remark := whole_quota_remark(message)):
         message = f"{remark}: {message}"
-    return Wait(reason, message, Until.NEW_BACKOFF, retry_seconds=inf, requirements=requirements)
+    return Wait(reason, message, until=Until.NEW_BACKOFF, retry_seconds=inf, requirements=requirements)
