@@ -19,13 +19,14 @@ from sandberth.core.errors import SandberthError
 from sandberth.core.wording import one_line
 from sandberth.kube.api import clock
 from sandberth.kube.names import PlacedReason
+from sandberth.kube.phrases import insufficient_resources, lacking_resources
 
 if TYPE_CHECKING:
     from sandberth.client.asynchronous import AsyncClient
 
 _POLL_SECONDS = 5.0  # It only delays errors and warnings, and thousands of items may be waiting.
-# The words of the operator, of kube-scheduler and of a quota. Sharing does not help under a quota on `limits.cpu`.
-_LACK_OF_CPU = re.compile(r"InsufficientCpu|Insufficient cpu|requests\.cpu=|[ ,]cpu=|request less CPU")
+_OPERATOR_LACKS_CPU = re.compile(r"InsufficientCpu|request less CPU")
+_QUOTAS_ON_CPU_REQUESTS = frozenset({"cpu", "requests.cpu"})  # Sharing does not help under one on `limits.cpu`.
 _NO_NAME = "<new>"  # For errors about a Sandbox that has not been created.
 _NESTED = (
     "This `map` runs inside another, whose items keep their room until it returns. "
@@ -132,4 +133,11 @@ class BatchStarts(WaitingRoom):
 
     def _would_sharing_help(self, cause: str) -> bool:
         min_cpu = batch_fields(None, self._fields).get("min_cpu", 0)
-        return not is_zero_cpu(min_cpu) and _LACK_OF_CPU.search(cause) is not None
+        return not is_zero_cpu(min_cpu) and _lacks_cpu(cause)
+
+
+def _lacks_cpu(cause: str) -> bool:
+    """Return whether the operator, kube-scheduler or a quota has no room for a Sandbox's CPU request."""
+    if _OPERATOR_LACKS_CPU.search(cause) or "cpu" in insufficient_resources(cause):
+        return True
+    return not _QUOTAS_ON_CPU_REQUESTS.isdisjoint(lacking_resources(cause))

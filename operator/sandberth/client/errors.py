@@ -39,6 +39,7 @@ from typing import Self
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
+from sandberth.kube.phrases import is_quota_uncounted
 
 _LACKS_ROLE_FOR_SANDBOXES = re.compile(r'cannot \w+ resource "sandboxes"')
 _MAX_OUTPUT_SHOWN = 2_000
@@ -234,7 +235,7 @@ class Forbidden(ApiError):  # noqa: N818
                 ". Is that the right namespace? Choose another with Client(namespace=NAME), or with "
                 "`kubectl config set-context --current --namespace=NAME`"
             )
-        elif "status unknown for quota" in error.message:
+        elif is_quota_uncounted(error.message):
             message += ". Kubernetes has yet to count this quota, which takes up to five minutes after an installation"
         super().__init__(error.status, error.reason, message, details=error.details)
         self.verb = verb

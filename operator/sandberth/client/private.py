@@ -15,6 +15,7 @@ from sandberth.client.slots import Lane
 from sandberth.kube.api.client import Client as Connection
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import API_VERSION, SANDBOX_KIND
+from sandberth.kube.phrases import is_quota_error
 
 _WORD_VARIABLE = "SANDBERTH_WORD_"
 _ROLE_FILE = "manifests/examples/teams/base/secrets.yaml"
@@ -157,6 +158,6 @@ def _explanation_of(refusal: ApiError, purpose: SecretPurpose) -> str:
     problem = f"{purpose.need}, which only a Secret can hide, but the cluster refuses it: {cause}"
     if refusal.lacks_permission:
         return f"{problem}. Ask for the right that {_ROLE_FILE} gives a team's members. {purpose.alternative}"
-    if "exceeded quota" in refusal.message:
+    if is_quota_error(refusal.message):
         return f"{problem}. Ask for a quota that allows one more Secret for each such Sandbox. {purpose.alternative}"
     return f"{problem}. {purpose.alternative}"

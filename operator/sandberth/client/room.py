@@ -1,11 +1,10 @@
 """Decides whether a Sandbox lacks only room that others will free. It does no I/O."""
 
-import re
-
 from sandberth.client.errors import Forbidden
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.rejections import TRAITS, ClearedBy
 from sandberth.kube.names import EXCEEDS_ALL_NODES, EXCEEDS_WHOLE_QUOTA, QUEUED, PlacedReason, SandboxCondition
+from sandberth.kube.phrases import insufficient_resources, quota_amounts
 from sandberth.kube.resources.sandbox import SandboxStatus
 
 _LACK_OF_ROOM = frozenset(
@@ -13,8 +12,6 @@ _LACK_OF_ROOM = frozenset(
     for rejection, traits in TRAITS.items()
     if traits.cleared_by in {ClearedBy.POD, ClearedBy.NO_EVENT} and rejection is not Rejection.STARTS_FAILING
 )
-_SCHEDULER_LACKS_ROOM = re.compile(r"\d (Insufficient |Too many pods)")  # As when the Pod waits for an autoscaler.
-_FULL_QUOTA = re.compile(r"exceeded quota: .* limited: \S+=[1-9]")
 
 
 def lacks_only_room(status: SandboxStatus) -> bool:
@@ -24,14 +21,15 @@ def lacks_only_room(status: SandboxStatus) -> bool:
         return False
     if placed.reason == PlacedReason.QUOTA_EXCEEDED:
         return True
-    if _SCHEDULER_LACKS_ROOM.search(placed.message):
+    if insufficient_resources(placed.message):  # kube-scheduler has its Pod, as while that waits for an autoscaler.
         return "no node lists" not in placed.message
     return status.placement is not None and not _LACK_OF_ROOM.isdisjoint(status.placement.rejected)
 
 
 def is_full_quota(error: Forbidden) -> bool:
     """Return whether a create was refused because other Sandboxes use up a quota on their number."""
-    return _FULL_QUOTA.search(str(error)) is not None
+    limits = quota_amounts(str(error)).hard.values()
+    return any(not limit.startswith("0") for limit in limits)  # Nobody can free anything of a quota of 0.
 
 
 def is_too_large(message: str) -> bool:

@@ -5,7 +5,6 @@ This module chooses the victims for capacity. `quotas.py` and `conflicts.py` cho
 
 import asyncio
 import logging
-import re
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -27,6 +26,7 @@ from sandberth.core.placement.request import Request
 from sandberth.core.resources import ZERO
 from sandberth.kube.api.paths import pod_path
 from sandberth.kube.api.retries import pause_after
+from sandberth.kube.phrases import insufficient_resources, lacks_host_port
 from sandberth.kube.podbuilding.template import scheduler_fields, volume_claims
 from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.podrequests import PodSpecError
@@ -39,7 +39,6 @@ _INTERVAL_SECONDS = 0.1
 _PAUSE_FACTOR = 19
 # This limit applies separately to unschedulable Pods, and to Sandboxes that wait for a node.
 _MAX_DEMANDS_PER_ROUND = 100
-_SHORTAGE = re.compile("Insufficient |Too many pods|free ports")  # Matches kube-scheduler's messages about a shortage.
 # Preemption stops making room for a Pod that stays unbound this long although a node has room for it. kube-scheduler
 # retries within 10 s, so something else must block the Pod.
 _BIND_SECONDS = 20.0
@@ -216,4 +215,5 @@ class Preemption:
 def _waits_for_capacity(pod: PodFacts) -> bool:
     if pod.node_name or pod.deleting:
         return False
-    return _SHORTAGE.search(pod.unschedulable or "") is not None
+    message = pod.unschedulable or ""
+    return bool(insufficient_resources(message)) or lacks_host_port(message)

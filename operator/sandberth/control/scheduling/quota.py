@@ -3,7 +3,6 @@
 The amounts come from the API server's message. The quota itself says which Pods it counts, and what was freed since.
 """
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -13,11 +12,9 @@ import msgspec
 from sandberth.core.nodes.constraints import Requirement
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.kube.names import EXCEEDS_WHOLE_QUOTA
+from sandberth.kube.phrases import lacking_resources, quota_amounts
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import SandboxSpec
-
-_AMOUNTS = re.compile(r"requested: (\S+), used: (\S+), limited: (\S+)")
-_NAME = re.compile(r"exceeded quota: ([a-z0-9][-a-z0-9.]*), requested: ")
 
 
 class QuotaDemand(NamedTuple):
@@ -40,18 +37,6 @@ def quota_demand(spec: SandboxSpec) -> QuotaDemand:
     return QuotaDemand(str(pod.get("priorityClassName") or ""), digest)
 
 
-def is_quota_error(message: str) -> bool:
-    """Return whether the API server has rejected a Pod because it exceeds a quota."""
-    return "exceeded quota" in message
-
-
-def without_pod_name(message: str) -> str:
-    """Return a quota's rejection without its start, which names the Pod. Return any other message unchanged."""
-    if not is_quota_error(message):
-        return message
-    return message[message.index("exceeded quota") :]
-
-
 def is_already_exceeded(message: str) -> bool:
     """Return whether a quota error shows more usage than the quota allows, as after the quota was lowered."""
     _, free = _parse(message)
@@ -63,10 +48,7 @@ def whole_quota_remark(message: str) -> str:
 
     They must go before the error, because a new leader parses its amounts from the end of the Sandbox's condition.
     """
-    found = _AMOUNTS.search(message)
-    if found is None:
-        return ""
-    requested, _, hard = map(_quantities, found.groups())
+    requested, _, hard = quota_amounts(message)
     try:
         exceeded = [key for key in requested if key in hard and _amount(key, requested[key]) > _amount(key, hard[key])]
     except QuantityError:
@@ -76,29 +58,14 @@ def whole_quota_remark(message: str) -> str:
     return f"{EXCEEDS_WHOLE_QUOTA} for {' and '.join(exceeded)}, so request less or have the quota raised"
 
 
-def quota_name(message: str) -> str:
-    """Return the name of the ResourceQuota in a quota error, or "" if it names none."""
-    found = _NAME.search(message)
-    return found[1] if found else ""
-
-
-def lacking_resources(message: str) -> frozenset[str]:
-    """Return the resources of which a quota error says that too little is left. It lists no others."""
-    found = _AMOUNTS.search(message)
-    return frozenset(_quantities(found[1]) if found else ())
-
-
 def counts_finished_pods(message: str) -> bool:
     """Return whether a quota error is about `count/pods`, the only resource that a Pod holds until it is deleted."""
-    return "count/pods=" in message
+    return "count/pods" in lacking_resources(message)
 
 
 def has_more_room(quota: Mapping[str, Any], message: str) -> bool:
     """Return whether a ResourceQuota has more left of any resource in its error message than that message shows."""
-    found = _AMOUNTS.search(message)
-    if found is None:
-        return False
-    _, used_then, hard_then = map(_quantities, found.groups())
+    _, used_then, hard_then = quota_amounts(message)
     status = quota.get("status") or {}  # Admission goes by the status, which follows the spec after a moment.
     hard = status.get("hard") or {}
     used = status.get("used") or {}
@@ -166,12 +133,9 @@ def _amounts_to_free(messages: Iterable[str], freeable: Counter[str]) -> Counter
 
 
 def _parse(message: str) -> tuple[Counter[str], Counter[str]]:
-    """Return the requested and the free amounts in an "exceeded quota" message. Both are empty for other messages."""
-    found = _AMOUNTS.search(message)
-    if found is None:
-        return Counter(), Counter()
+    """Return the requested and the free amounts in a quota error. Both are empty for other messages."""
     try:
-        wanted, used, limit = map(_amounts, found.groups())
+        wanted, used, limit = map(_amounts, quota_amounts(message))
     except QuantityError:
         return Counter(), Counter()
     free = limit.copy()
@@ -179,17 +143,12 @@ def _parse(message: str) -> tuple[Counter[str], Counter[str]]:
     return wanted, free
 
 
-def _amounts(text: str) -> Counter[str]:
+def _amounts(quantities: Mapping[str, str]) -> Counter[str]:
     amounts: Counter[str] = Counter()
-    for key, quantity in _quantities(text).items():
+    for key, quantity in quantities.items():
         name = key.removeprefix("requests.").removeprefix("count/")
         amounts[name] = _amount(key, quantity)
     return amounts
-
-
-def _quantities(text: str) -> dict[str, str]:
-    entries = (entry.partition("=") for entry in text.split(","))
-    return {key: quantity for key, _, quantity in entries}
 
 
 def _amount(key: str, quantity: str) -> int:

@@ -12,7 +12,8 @@ from math import inf
 from typing import Protocol
 
 from sandberth.control.sandboxes.reconcile.work import Ticket
-from sandberth.control.scheduling.quota import QuotaDemand, lacking_resources
+from sandberth.control.scheduling.quota import QuotaDemand
+from sandberth.kube.phrases import lacking_resources
 
 # Wait this long after a Pod ends, while Kubernetes recounts the quota's usage. A Pod created before the recount is
 # rejected, and one created during it can go uncounted, so that the namespace exceeds its quota.

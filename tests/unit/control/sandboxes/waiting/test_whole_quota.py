@@ -10,6 +10,7 @@ from sandberth.control.scheduling import quota
 from sandberth.control.scheduling.quota import whole_quota_remark
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import EXCEEDS_WHOLE_QUOTA, PlacedReason
+from sandberth.kube.phrases import quota_name
 from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
@@ -44,7 +45,7 @@ def test_message_with_the_remark_is_parsed_like_the_error_itself():
     message = rejected(PlacedReason.QUOTA_EXCEEDED, error, None).message
 
     assert message.startswith(EXCEEDS_WHOLE_QUOTA)
-    assert quota.quota_name(message) == "q"
+    assert quota_name(message) == "q"
     assert quota.is_already_exceeded(message)
     assert quota.has_more_room(raised, message)
 
