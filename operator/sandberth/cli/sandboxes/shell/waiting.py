@@ -9,6 +9,7 @@ from sandberth.client import AsyncSandbox, Exit, SandboxError, SandboxFailed, Sa
 from sandberth.client.milestones import obstacle_of
 from sandberth.client.tasks import cancel
 from sandberth.kube.names import ReadyReason
+from sandberth.kube.phrases import PullThrottling
 
 LOG = logging.getLogger(__name__)
 _POLL_SECONDS = 0.05
@@ -22,15 +23,17 @@ async def wait_for_start(sandbox: AsyncSandbox, seconds: float) -> Exit | None:
     Raises the errors of `AsyncSandbox.wait`, and does not wait for an image that cannot be pulled or has no command.
     """
     waiting = asyncio.create_task(sandbox.wait("running", timeout=seconds))
+    pulls = PullThrottling()
     logged = None
     began = time.monotonic()
     try:
         while not (await asyncio.wait([waiting], timeout=_POLL_SECONDS))[0]:
             reason, message = obstacle_of(sandbox.status)
-            # Give up on a failed image pull, unless it only hit the kubelet's temporary rate limit ("QPS exceeded").
-            if reason == ReadyReason.IMAGE_PULL_FAILED and "QPS exceeded" not in message:
-                text = f"cannot pull its image; check the name, and that the nodes can reach it: {message}"
-                raise SandboxNotReady(sandbox.namespace, sandbox.name, text, reason=reason, message=message)
+            if reason == ReadyReason.IMAGE_PULL_FAILED:
+                pulls.observe(message)
+                if not pulls.is_throttled:
+                    text = f"cannot pull its image; check the name, and that the nodes can reach it: {message}"
+                    raise SandboxNotReady(sandbox.namespace, sandbox.name, text, reason=reason, message=message)
             if "no command specified" in message:
                 text = "has no command, and neither has its image; add one after the image"
                 raise SandboxNotReady(sandbox.namespace, sandbox.name, text, reason=reason, message=message)
