@@ -132,6 +132,8 @@ def test_proxy_passes_only_model_calls_of_labelled_closed_sandboxes_to_a_verifie
             assert statuses(agent, proxy, "POST /v1/messages", "POST /v1/responses") == [502] * 2
         assert proxy.take_requests() == []
 
+    keep_alive = proxy.kubectl("exec", "deployment/key-proxy", "--", "cat", "/proc/sys/net/ipv4/tcp_keepalive_time")
+    assert int(keep_alive) == 60
     log = proxy.kubectl("logs", "deployment/key-proxy")
     assert "certificate" in log
     assert not any(key in log for key in proxy.keys.values())
