@@ -169,6 +169,24 @@ async def test_caller_beyond_its_burst_of_connections_waits_and_its_neighbour_do
         task.cancel()
 
 
+async def test_connections_beyond_the_rate_are_served_in_the_order_of_their_arrival():
+    callers = await callers_with("a")
+    for _ in range(1000):
+        await callers.pace_connection(callers.at("a"))
+    order = []
+
+    async def connect(name):
+        await callers.pace_connection(callers.at("a"))
+        order.append(name)
+
+    waiting = asyncio.create_task(connect("early"))
+    await settle()
+    callers.start_second()
+    await asyncio.gather(connect("late"), waiting)
+
+    assert order == ["early", "late"]
+
+
 async def test_neighbour_parses_ahead_of_callers_whose_input_is_slow_to_parse():
     callers = await callers_with("a", "b", "neighbour")
     order = []
