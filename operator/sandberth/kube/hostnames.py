@@ -19,8 +19,8 @@ def host_name(text: str) -> str | None:
 
 def is_listed(name: str, hosts: Collection[str]) -> bool:
     """Return whether a list has the name. `*.example.com` covers any depth, but not example.com itself."""
-    labels = name.split(".")
-    return name in hosts or any(".".join(["*", *labels[start:]]) in hosts for start in range(1, len(labels) + 1))
+    wildcards = ("*" + name[index:] for index, character in enumerate(name) if character == ".")
+    return name in hosts or "*" in hosts or any(each in hosts for each in wildcards)
 
 
 def allowed_host(text: str) -> str:

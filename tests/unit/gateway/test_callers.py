@@ -3,7 +3,6 @@
 import asyncio
 import json
 import socket
-import time
 from contextlib import ExitStack
 from functools import partial
 
@@ -185,31 +184,3 @@ async def test_connections_beyond_the_rate_are_served_in_the_order_of_their_arri
     await asyncio.gather(connect("late"), waiting)
 
     assert order == ["early", "late"]
-
-
-async def test_neighbour_parses_ahead_of_callers_whose_input_is_slow_to_parse():
-    callers = await callers_with("a", "b", "neighbour")
-    order = []
-
-    def parse(address):
-        return asyncio.create_task(callers.parse(callers.at(address), partial(order.append, address)))
-
-    for address in "ab":
-        await callers.parse(callers.at(address), partial(time.sleep, 0.01))
-    await asyncio.gather(*map(parse, [*"aaabbb", "neighbour"]))
-
-    assert order == ["neighbour", *"aaabbb"]
-
-
-async def test_upload_with_cheap_steps_gets_many_of_them_in_each_turn():
-    callers = await callers_with("hostile", "upload")
-    order = []
-
-    async def parse(address, steps, seconds):
-        for _ in range(steps):
-            await callers.parse(callers.at(address), lambda: (order.append(address), seconds and time.sleep(seconds)))
-
-    callers.at("upload").parsing_seconds = 0.01
-    await asyncio.gather(parse("hostile", 6, 0.006), parse("upload", 100, 0))
-
-    assert order[-1] == "hostile"

@@ -1,11 +1,14 @@
 """How the gateway's resolver treats a nameserver that leaves queries unanswered. A TimeoutError is an interruption."""
 
+import asyncio
+
 import dns.message
 import dns.rcode
 import dns.rrset
 import pytest
 
 from sandberth.gateway import lookups
+from sandberth.gateway.metering import Meter
 
 NAME = "model.test"
 ADDRESS = "203.0.113.10"
@@ -30,7 +33,7 @@ def look_up(monkeypatch):
 
         monkeypatch.setattr(lookups, "_ask", ask)
         try:
-            return await lookups.Resolver(["10.96.0.10"], is_ipv6=False).addresses(NAME, "uid")
+            return await lookups.Resolver(["10.96.0.10"], is_ipv6=False).addresses(NAME, "uid", Meter(asyncio.Lock()))
         except OSError as error:
             return type(error)
 
