@@ -36,6 +36,7 @@ _ADDRESSES = {
     "half-dead": [DROPPING_ADDRESS, OWN_ADDRESS],
     "dual-stack": ["2001:db8::dead", OWN_ADDRESS],
     "translated": [NAT64_ADDRESS],
+    "many": [f"203.0.113.{number}" for number in range(10, 240)],
 }
 _ERRORS = {"missing": dns.rcode.NXDOMAIN, "broken": dns.rcode.SERVFAIL}
 _ALIASES = [f"edge-{hop}-of-a-long-chain-of-aliases.region-{hop}.cdn-{hop}.test." for hop in range(9)]
@@ -58,14 +59,15 @@ class Nameserver(asyncio.DatagramProtocol):
             return
         if label_of(name) == "unanswered":
             return
-        if label_of(name) == "aliased":
+        if label_of(name) in {"aliased", "many"}:
             response.answer.clear()
             response.flags |= dns.flags.TC
         self.transport.sendto(response.to_wire(want_shuffle=False), peer)
 
     async def answer_over_tcp(self, reader, writer):
         size = int.from_bytes(await reader.readexactly(2))
-        writer.write(self.response_to(await reader.readexactly(size)).to_wire(prepend_length=True))
+        response = self.response_to(await reader.readexactly(size))
+        writer.write(response.to_wire(max_size=2**16 - 1, prepend_length=True, want_shuffle=False))
         writer.close()
 
     def response_to(self, data):

@@ -13,6 +13,12 @@ def test_name_resolves_if_its_answer_needs_tcp(bed):
     assert bed.get("http", "aliased.pypi.test") == (200, b"hello from aliased.pypi.test")
 
 
+@pytest.mark.parametrize("name", ["many.pypi.test", "a." * 122 + "pypi.test"], ids=["230 addresses", "124 labels"])
+def test_name_that_is_costly_to_resolve_is_served(bed, name):
+    assert [record.address for record in bed.look_up(name).answer[0]] == [bed.address]
+    assert bed.get("http", name) == (200, f"hello from {name}".encode())
+
+
 @pytest.mark.skipif(not Path("/proc/net/if_inet6").exists(), reason="this needs IPv6")
 def test_ipv6_cluster_reaches_an_ipv4_host_directly_and_through_nat64(tmp_path):
     with gateway_bed(tmp_path, socket.AF_INET6) as bed:

@@ -14,8 +14,10 @@ PARTS = {
     "requests": requests.measure,
     "download": distance.measure_download,
     "apt": distance.measure_apt,
+    "posts": distance.measure_posts,
     "events": events.measure_cpu,
     "memory": events.measure_memory,
+    "names": neighbours.measure_names,
     "floods": neighbours.measure_floods,
     "stalls": neighbours.measure_stalls,
 }

@@ -1,5 +1,6 @@
 """Times real programs behind the gateway and with a direct connection, while their host is far away."""
 
+import hashlib
 import os
 import random
 import statistics
@@ -18,6 +19,8 @@ MAX_RATIO = 1.25
 PAIRS = 3
 DOWNLOAD_BYTES = 48 * MIB
 PACKAGES = 250
+POSTS = 50
+POST_BYTES = 2000
 # Only the nameserver differs between the two ways. No other source of names is asked, such as a local daemon.
 _WITH_NAMESERVER = """
 echo "nameserver $0" > resolv.conf
@@ -68,3 +71,13 @@ def measure_apt(_):
             command = ["timeout", "100", "sh", "-c", aptrepository.DOWNLOAD, f"{scheme}://{HOST}/files", *packages]
             run = partial(timed, bed, command=command, pattern="*.deb", expected_bytes=total_bytes)
             yield from compare(bed, f"apt with {PACKAGES} packages ({total_bytes // MIB} MiB) at 30 ms, {scheme}", run)
+
+
+def measure_posts(_):
+    """curl sends one POST after the other, and keeps its connection if it may."""
+    answer_bytes = len(hashlib.sha256().hexdigest())
+    url = f"http://{HOST}/digest?number=[1-{POSTS}]"
+    command = ["timeout", "100", "curl", "--disable", "-fsS", "--data", "x" * POST_BYTES, "--output", "answer-#1", url]
+    with new_bed(round_trip_seconds=0.03) as bed:
+        run = partial(timed, bed, command=command, pattern="answer-*", expected_bytes=POSTS * answer_bytes)
+        yield from compare(bed, f"{POSTS} plain POSTs at 30 ms", run)

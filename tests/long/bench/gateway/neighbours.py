@@ -8,15 +8,19 @@ import time
 from contextlib import ExitStack, contextmanager, suppress
 
 from tests.long.bench.gateway import floods
-from tests.long.bench.gateway.bed import new_bed
-from tests.long.bench.gateway.requests import timed_request
+from tests.long.bench.gateway.bed import cpu_seconds_of, new_bed
+from tests.long.bench.gateway.requests import PAUSE_SECONDS, timed_request
 from tests.support import mockhosts
 from tests.support.gateway import BUSY_HOST, MIB, client_hello, request_for
 from tests.support.mockhosts import BUSY_ADDRESS, RAW_PORT
 
 MAX_NEIGHBOUR_MILLISECONDS = 100
 MAX_MEMORY_MIB = 1024
+MAX_NAME_RATIO = 4
 MIN_SAMPLES = 10
+NAMES_OF_A_KIND = 60
+# With a number in its first label, each name is new to the replica.
+NAMES = {"ordinary": "host{}.test", "of 125 labels": "{}." + "a." * 123 + "io", "with 230 addresses": "many{}.test"}
 FLOODER = 20
 STALLERS = range(30, 40)
 CONNECTIONS = 256
@@ -72,6 +76,28 @@ def measure_floods(options):
             assert flooder.poll() is None, "the flood has ended early"
             flooder.kill()
             bed.remove(FLOODER)
+
+
+def measure_names(_):
+    """A connection can delay a neighbour by at most the CPU time that it takes the replica."""
+    samples = {kind: [] for kind in NAMES}
+    with new_bed() as bed:
+        bed.allow("*.test", "*.io")
+        for number in range(NAMES_OF_A_KIND):
+            for kind, template in NAMES.items():
+                before = cpu_seconds_of(bed.gateway)
+                timed_request(bed, "http", template.format(number))
+                time.sleep(PAUSE_SECONDS)
+                samples[kind].append(cpu_seconds_of(bed.gateway) - before)
+    ordinary = statistics.median(samples.pop("ordinary"))
+    for kind, seconds in samples.items():
+        median = statistics.median(seconds)
+        print(
+            f"a connection to a name {kind}: {median * 1000:.1f} ms of CPU against {ordinary * 1000:.1f} ms,"
+            f" ratio {median / ordinary:.2f}"
+        )
+        if median > MAX_NAME_RATIO * ordinary:
+            yield f"a name {kind} costs more than {MAX_NAME_RATIO} ordinary ones"
 
 
 def memory_mib(bed):
