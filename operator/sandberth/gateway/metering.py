@@ -25,7 +25,7 @@ _WAIT_FACTOR = 3  # Together, the Sandboxes that need more than one turn get a t
 
 
 class Meter:
-    """Counts the time of one Sandbox's steps. Run each in `async with`, and await nothing inside.
+    """Counts the CPU time of one Sandbox's steps. Run each in `async with`, and await nothing inside.
 
     A Sandbox gets one short turn in each second at once. For each further turn it passes a gate that all share, which
     then stays shut in proportion to the time that it has used.
@@ -43,10 +43,10 @@ class Meter:
                 await self._gate.acquire()
                 asyncio.get_running_loop().call_later(_WAIT_FACTOR * self._used_seconds, self._gate.release)
                 self._used_seconds = 0.0
-        self._began = time.perf_counter()
+        self._began = time.thread_time()  # On a busy node, a wait for the CPU must not count against the Sandbox.
 
     async def __aexit__(self, *_: object) -> None:
-        self._used_seconds += time.perf_counter() - self._began
+        self._used_seconds += time.thread_time() - self._began
 
     def start_second(self) -> None:
         # If an overrun were forgiven too, fifty Sandboxes with one step of 20 ms a second would take all the time.

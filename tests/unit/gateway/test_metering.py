@@ -30,7 +30,7 @@ class Replica:
 async def replica(monkeypatch):
     replica = Replica()
     await replica.callers.apply({"a": Entry("uid-a", frozenset())}, is_whole=True)
-    monkeypatch.setattr(metering, "time", SimpleNamespace(perf_counter=lambda: replica.seconds))
+    monkeypatch.setattr(metering, "time", SimpleNamespace(thread_time=lambda: replica.seconds))
     return replica
 
 
