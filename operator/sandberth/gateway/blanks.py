@@ -11,4 +11,4 @@ def cut_after_many(data: bytes) -> bytes:
 
 
 def ends_with_many(data: bytes) -> bool:
-    return data.translate(_AS_BLANKS).endswith(_MANY)
+    return data[-len(_MANY) :].translate(_AS_BLANKS) == _MANY
