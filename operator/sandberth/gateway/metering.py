@@ -25,30 +25,38 @@ _WAIT_FACTOR = 3  # Together, the Sandboxes that need more than one turn get a t
 
 
 class Meter:
-    """Counts the CPU time of one Sandbox's steps. Run each in `async with`, and await nothing inside.
+    """Counts the time of one Sandbox's steps. Run each in `async with`, and await nothing inside.
 
     A Sandbox gets one short turn in each second at once. For each further turn it passes a gate that all share, which
-    then stays shut in proportion to the time that it has used.
+    then stays shut in proportion to the work that it has caused.
+
+    On a busy node, a step may wait long for the CPU. That ends the turn, or forty turns could take all that the replica
+    gets. But it does not keep the gate shut, because the Sandbox has caused no work meanwhile.
     """
 
     def __init__(self, gate: asyncio.Lock) -> None:
         self._gate = gate
         self._queue = asyncio.Lock()  # A Sandbox has one place at the gate, however many connections it has.
-        self._used_seconds = 0.0
-        self._began = 0.0
+        self._start_turn()
 
     async def __aenter__(self) -> None:
         async with self._queue:
-            if self._used_seconds > _TURN_SECONDS:
+            if self._elapsed_seconds > _TURN_SECONDS:
                 await self._gate.acquire()
-                asyncio.get_running_loop().call_later(_WAIT_FACTOR * self._used_seconds, self._gate.release)
-                self._used_seconds = 0.0
-        self._began = time.thread_time()  # On a busy node, a wait for the CPU must not count against the Sandbox.
+                asyncio.get_running_loop().call_later(_WAIT_FACTOR * self._cpu_seconds, self._gate.release)
+                self._start_turn()
+        self._began = time.perf_counter()
+        self._cpu_began = time.thread_time()
 
     async def __aexit__(self, *_: object) -> None:
-        self._used_seconds += time.thread_time() - self._began
+        self._cpu_seconds += time.thread_time() - self._cpu_began
+        self._elapsed_seconds += time.perf_counter() - self._began
 
     def start_second(self) -> None:
         # If an overrun were forgiven too, fifty Sandboxes with one step of 20 ms a second would take all the time.
-        if self._used_seconds <= _TURN_SECONDS:
-            self._used_seconds = 0.0
+        if self._elapsed_seconds <= _TURN_SECONDS:
+            self._start_turn()
+
+    def _start_turn(self) -> None:
+        self._elapsed_seconds = 0.0
+        self._cpu_seconds = 0.0

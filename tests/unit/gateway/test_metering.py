@@ -14,6 +14,7 @@ class Replica:
     def __init__(self):
         self.callers = Callers()
         self.seconds = 0.0
+        self.preempted_seconds = 0.0
         self.order = []
 
     async def run(self, address, seconds=0.0, steps=1):
@@ -30,7 +31,10 @@ class Replica:
 async def replica(monkeypatch):
     replica = Replica()
     await replica.callers.apply({"a": Entry("uid-a", frozenset())}, is_whole=True)
-    monkeypatch.setattr(metering, "time", SimpleNamespace(thread_time=lambda: replica.seconds))
+    clocks = SimpleNamespace(
+        thread_time=lambda: replica.seconds, perf_counter=lambda: replica.seconds + replica.preempted_seconds
+    )
+    monkeypatch.setattr(metering, "time", clocks)
     return replica
 
 
@@ -72,3 +76,15 @@ async def test_new_second_brings_a_new_turn_but_forgives_no_overrun(replica, sec
 
     assert replica.order.count("a") == 2
     assert replica.order[:2] == [first, "a"]
+
+
+async def test_wait_for_the_cpu_ends_a_turn_but_does_not_keep_the_gate_shut(replica):
+    async with replica.callers.at("a").meter:
+        replica.preempted_seconds += 3600
+    await replica.shut_gate()
+    replica.order.clear()
+
+    await asyncio.gather(replica.run("a"), replica.run("neighbour"))
+    await asyncio.wait_for(replica.shut_gate(), 60)
+
+    assert replica.order[:2] == ["neighbour", "a"]
