@@ -3,7 +3,7 @@
 import asyncio
 import json
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 
 import pytest
@@ -13,8 +13,9 @@ from sandberth.gateway.callers import Callers, Refused
 from sandberth.gateway.connection import Connection, Replica
 from sandberth.gateway.memory import Memory
 from sandberth.gateway.rules import Reach
-from sandberth.kube.gatewayfeed import MAX_REFUSED, OUT_OF_REACH, Entry
+from sandberth.kube.gatewayfeed import MAX_REFUSED, OUT_OF_REACH, Entry, is_out_of_reach
 from sandberth.kube.hostnames import MAX_ALLOWED_HOSTS
+from tests.support.processes import until
 
 HOST = "api.model.test"
 HOSTS = frozenset({HOST})
@@ -184,3 +185,22 @@ async def test_connections_beyond_the_rate_are_served_in_the_order_of_their_arri
     await asyncio.gather(connect("late"), waiting)
 
     assert order == ["early", "late"]
+
+
+@pytest.mark.parametrize(("endpoint", "is_blamed_on_gateway"), [((HOST, 9000), False), (("other.test", 8000), True)])
+async def test_refused_port_is_out_of_reach_unless_the_host_is_an_endpoint_elsewhere(endpoint, is_blamed_on_gateway):
+    callers = await callers_with("a")
+    memory = Memory(asyncio.get_running_loop().call_soon, max_accounts=10)
+    memory.start_second(0)
+    replica = Replica(callers, Reach(frozenset({endpoint})), PublicResolver(), memory)
+
+    async def serve(connection):
+        with suppress(Refused):
+            await connection.addresses_of(HOST)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()):
+        Connection(replica, callers.at("a"), listener.accept()[0], 8000).start(serve)
+        await until(lambda: callers.journal.unreported_refusals)
+
+    ((_, refusal),) = callers.journal.unreported_refusals
+    assert is_out_of_reach(refusal, HOSTS) == is_blamed_on_gateway
