@@ -1,4 +1,4 @@
-# Lets a team create Secrets, in which Inspect and Harbor hide a task's keys from whoever may view Pods.
+# Lets a team create Secrets, in which Inspect, Harbor and `sandberth run` hide keys from whoever may view Pods.
 # Never apply the Role without the policy and the quota.
 #
 # Kubernetes fills a Secret of the type kubernetes.io/service-account-token with a token that never expires, for any

@@ -8,6 +8,7 @@ import typer
 
 from sandberth.cli.common.question import namespace_name
 from sandberth.cli.sandboxes.listing import name_of
+from sandberth.client.private import Private
 from sandberth.core.quantity import QuantityError, cpu_millicores, format_bytes, format_cpu, size_quantity, whole_bytes
 
 _MIN_MEMORY = "6Mi"  # Like docker, require 6Mi, because a container cannot start with less memory.
@@ -40,7 +41,7 @@ def memory_of(text: str) -> str:
 
 
 def variables_of(words: Iterable[str], environment: Mapping[str, str]) -> dict[str, str]:
-    """Parse --env arguments. NAME without =VALUE takes its value from `environment`, or is skipped if unset there."""
+    """Parse --env arguments. NAME alone takes a private value from `environment`, or is skipped if unset there."""
     variables = {}
     for word in words:
         name, equals, value = word.partition("=")
@@ -48,8 +49,10 @@ def variables_of(words: Iterable[str], environment: Mapping[str, str]) -> dict[s
             raise typer.BadParameter(
                 f"{name!r} is not a name: use NAME=VALUE, in ASCII without spaces", param_hint="--env"
             )
-        if equals or name in environment:
-            variables[name] = value if equals else environment[name]
+        if equals:
+            variables[name] = value
+        elif name in environment:
+            variables[name] = Private(environment[name])
     return variables
 
 
