@@ -36,9 +36,11 @@ def run(cluster, namespace):
 
 def seen_by_viewer(cluster, namespace):
     """Return all objects of a namespace that the role `view` may list."""
-    cluster.kubectl("create", "rolebinding", "viewer", "-n", namespace, "--clusterrole=view", "--user=viewer")
+    viewer = f"{namespace}:viewer"
+    binding = ("rolebinding", "viewer", "--clusterrole=view", f"--serviceaccount={viewer}")
+    cluster.kubectl("create", *binding, "-n", namespace)
     kinds = cluster.kubectl("api-resources", "--namespaced", "--verbs=list", "--output=name").stdout.split()
-    listing = ("get", ",".join(kinds), "-n", namespace, "--as=viewer", "--output=yaml")
+    listing = ("get", ",".join(kinds), "-n", namespace, f"--as=system:serviceaccount:{viewer}", "--output=yaml")
 
     def list_all():
         seen = cluster.kubectl(*listing, check=False).stdout  # It fails for each kind that is forbidden.
