@@ -9,7 +9,7 @@ and many can be due at once, it also runs under the Sandbox's `Meter`:
     read a ClientHello              32 KiB                                       metered
     read, check and write a head    64 KiB, 200 lines, 127 blanks in a row       metered
     read a body or its chunks       32 KiB at a time                             metered
-    write our own DNS query         one name, in linear time                     metered
+    write our own DNS query         one name, in linear time                     once for each response
     read its response               4 KiB, one question, 20 records              metered
     check and dial the addresses    those of 20 records, of which 4 are dialled  once for each response or head
     read the head of an answer      4 KiB, 40 lines, 5 heads for a request       in the relay's turn
@@ -40,11 +40,12 @@ class Meter:
         self._start_turn()
 
     async def __aenter__(self) -> None:
-        async with self._queue:
-            if self._elapsed_seconds > _TURN_SECONDS:
-                await self._gate.acquire()
-                asyncio.get_running_loop().call_later(_WAIT_FACTOR * self._cpu_seconds, self._gate.release)
-                self._start_turn()
+        if self._elapsed_seconds > _TURN_SECONDS:  # A contended lock lets only one step pass in each round.
+            async with self._queue:
+                if self._elapsed_seconds > _TURN_SECONDS:
+                    await self._gate.acquire()
+                    asyncio.get_running_loop().call_later(_WAIT_FACTOR * self._cpu_seconds, self._gate.release)
+                    self._start_turn()
         self._began = time.perf_counter()
         self._cpu_began = time.thread_time()
 
