@@ -106,7 +106,7 @@ class PullThrottling:
     """Follows the messages about one Sandbox, to tell whether it only waits for its turn to pull.
 
     After "pull QPS exceeded" the kubelet backs off, and an older one then says no more than ImagePullBackOff. That
-    alone would look like a mistyped image.
+    alone would look like a mistyped image. The operator keeps no such memory, and tries another node.
     """
 
     def __init__(self) -> None:

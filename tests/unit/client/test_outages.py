@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from sandberth import Forbidden, Unreachable
+from sandberth.kube.api.errors import ApiError
 from tests.support.virtualtime import in_virtual_time
 from tests.unit.client.virtual_plane import VirtualPlane, now, wall_s
 
@@ -24,6 +25,25 @@ async def test_request_survives_the_403_of_a_starting_server(monkeypatch):
         sandbox = await client.create(**FIELDS)
 
         await asyncio.gather(plane.restart(5, denying_seconds=4), sandbox.refresh())
+
+
+@in_virtual_time
+async def test_create_outwaits_a_quota_that_has_yet_to_be_counted(monkeypatch):
+    plane = VirtualPlane(monkeypatch)
+    post = plane.post
+    counted_at = now() + 3
+
+    async def post_under_new_quota(*arguments):
+        if now() < counted_at:
+            raise ApiError(403, "Forbidden", "status unknown for quota: agents, resources: count/secrets")
+        return await post(*arguments)
+
+    monkeypatch.setattr(plane, "post", post_under_new_quota)
+    async with plane.client() as client:
+        sandbox = await client.create(**FIELDS)
+
+        assert sandbox.name in plane.sandboxes
+        assert now() >= counted_at
 
 
 @in_virtual_time

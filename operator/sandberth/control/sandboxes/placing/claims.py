@@ -51,6 +51,7 @@ class Claims:
         is_cold_start_recorded = (placement.cold_attempt or 0) > placement.attempt
         if is_cold_start_recorded:
             claim.awaits_warm_pod = False
+            self._count_recorded_miss(work)  # The write may have succeeded without a response.
             return None
         if claim.hit is not None and claim.hit_version == work.seen.resource_version:
             # Keep the warm Pod chosen earlier, because the request that writes this choice to the Sandbox's status got
@@ -77,8 +78,9 @@ class Claims:
             return
         placement = work.status.placement or Decision()
         placement = placement.model_copy(update={"cold_attempt": work.next_attempt})
+        claim.uncounted_miss = miss
         await self._writer.write(work, work.status.model_copy(update={"placement": placement}))
-        self._count_miss(work.sandbox.name, miss)
+        self._count_recorded_miss(work)
 
     def has_warm_pods(self) -> bool:
         return bool(self._state.warm.pods)
@@ -187,6 +189,12 @@ class Claims:
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
         if not work.notes.pod.start_is_counted:
             state.metrics.count_start(state.now_s() - work.notes.attempts.first_seen_s, warm=True)
+
+    def _count_recorded_miss(self, work: Work) -> None:
+        claim = work.notes.claim
+        if claim.uncounted_miss is not None:
+            self._count_miss(work.sandbox.name, claim.uncounted_miss)
+            claim.uncounted_miss = None
 
     def _count_miss(self, sandbox_name: str, miss: Miss) -> None:
         self._state.metrics.pool_misses.labels(miss.reason).inc()

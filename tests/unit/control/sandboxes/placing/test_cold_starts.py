@@ -133,3 +133,22 @@ async def test_warm_pod_does_not_give_way_to_a_waiter_that_can_claim_it(report_p
         await asyncio.sleep(15)
 
         assert "warm start" in cluster.message_of("team", "box")
+
+
+@in_virtual_time
+async def test_miss_counts_if_the_record_is_stored_but_its_response_is_lost():
+    async with virtual_cluster() as cluster:
+        await add_empty_pool(cluster)
+        put = cluster.api.put_sandbox_status
+
+        async def lose_first_response(*arguments):
+            cluster.api.put_sandbox_status = put
+            await put(*arguments)
+            raise ApiError(504, "Timeout", "no answer")
+
+        cluster.api.put_sandbox_status = lose_first_response
+        cluster.submit("team", "box", HALF_A_NODE)
+        await asyncio.sleep(40)
+
+        assert cluster.running() == {"box"}
+        assert misses(cluster) == 1
