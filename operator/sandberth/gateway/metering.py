@@ -21,6 +21,8 @@ import asyncio
 import time
 
 _TURN_SECONDS = 0.005
+# The read that leads to a step, and the event loop, take far longer than a small step itself.
+_STEP_OVERHEAD_SECONDS = 0.0001
 _WAIT_FACTOR = 3  # Together, the Sandboxes that need more than one turn get a third of the time.
 
 
@@ -51,7 +53,7 @@ class Meter:
 
     async def __aexit__(self, *_: object) -> None:
         self._cpu_seconds += time.thread_time() - self._cpu_began
-        self._elapsed_seconds += time.perf_counter() - self._began
+        self._elapsed_seconds += time.perf_counter() - self._began + _STEP_OVERHEAD_SECONDS
 
     def start_second(self) -> None:
         # If an overrun were forgiven too, fifty Sandboxes with one step of 20 ms a second would take all the time.

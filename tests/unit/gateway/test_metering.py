@@ -57,6 +57,15 @@ async def test_upload_with_cheap_steps_gets_many_of_them_in_each_turn(replica):
     assert replica.order[-1] == "hostile"
 
 
+async def test_many_steps_end_a_turn_even_if_each_takes_no_time(replica):
+    await replica.shut_gate()
+    replica.order.clear()
+
+    await asyncio.gather(replica.run("hostile", steps=500), replica.run("neighbour"))
+
+    assert replica.order.index("neighbour") < 100
+
+
 async def test_sandbox_that_overruns_its_turn_on_a_quiet_replica_does_not_wait(replica):
     await replica.run("a", 0.01)
 
