@@ -42,12 +42,11 @@ class Meter:
         self._start_turn()
 
     async def __aenter__(self) -> None:
-        if self._elapsed_seconds > _TURN_SECONDS:  # A contended lock lets only one step pass in each round.
-            async with self._queue:
-                if self._elapsed_seconds > _TURN_SECONDS:
-                    await self._gate.acquire()
-                    asyncio.get_running_loop().call_later(_WAIT_FACTOR * self._cpu_seconds, self._gate.release)
-                    self._start_turn()
+        async with self._queue:  # Once steps wait here, one passes in each round. That slows a flood of connections.
+            if self._elapsed_seconds > _TURN_SECONDS:
+                await self._gate.acquire()
+                asyncio.get_running_loop().call_later(_WAIT_FACTOR * self._cpu_seconds, self._gate.release)
+                self._start_turn()
         self._began = time.perf_counter()
         self._cpu_began = time.thread_time()
 
