@@ -20,7 +20,7 @@ from sandberth.kube.resources.sandbox import SandboxSpec
 _IMAGE_FIELDS = frozenset(
     {
         *("image", "image_pull_policy", "command", "args", "env", "stdin", "tty"),
-        *("run_as", "allow_privilege_escalation", "runtime_class_name"),
+        *("run_as", "allow_privilege_escalation", "runtime_class_name", "active_deadline_seconds"),
         *("cpu", "min_cpu", "memory", "memory_limit", "ephemeral_storage", "extended"),
     }
 )
