@@ -59,10 +59,13 @@ def test_list_command_shows_sandboxes_with_reasons_and_filters_by_phase_label_an
     on_node = sandberth("list", "-n", namespace, "--node", sandboxes.status("runs")["nodeName"], "-o", "name")
 
     rows = {line.split()[0]: line.split() for line in table.stdout.splitlines()}
-    assert rows["NAME"] == ["NAME", "PHASE", "NODE", "READY", "CPU", "MEMORY", "AGE", "REASON"]
-    assert (rows["runs"][1], rows["runs"][3], rows["runs"][-1]) == ("Running", "True", "PodReady")
-    assert (rows["fails"][1], rows["fails"][-1]) == ("Failed", "Failed")
-    assert (rows["waits"][1], rows["waits"][2], rows["waits"][-1]) == ("Pending", "-", "NoEligibleNode")
+    assert rows["NAME"] == [
+        *("NAME", "PHASE", "NODE", "READY", "CPU", "MEMORY", "AGE", "REASON"),
+        *("EXIT", "CODE", "OOM", "KILLED"),  # Only a finished Sandbox brings these.
+    ]
+    assert (rows["runs"][1], rows["runs"][3], rows["runs"][7]) == ("Running", "True", "PodReady")
+    assert (rows["fails"][1], rows["fails"][7], rows["fails"][8].isdigit()) == ("Failed", "Failed", True)
+    assert (rows["waits"][1], rows["waits"][2], rows["waits"][7]) == ("Pending", "-", "NoEligibleNode")
     assert (document["kind"], [item["metadata"]["name"] for item in document["items"]]) == ("List", ["fails"])
     assert by_label.stdout == "sandbox.sandberth.dev/runs\n"
     assert "sandbox.sandberth.dev/runs" in on_node.stdout

@@ -208,7 +208,7 @@ def test_kubectl_get_wide_shows_the_columns_of_a_running_sandbox(
 
     assert header.split() == [
         *("NAME", "PHASE", "NODE", "READY", "CPU", "MEMORY", "AGE", "REASON", "POD", "IP", "SCORE"),
-        *("HELD", "MEMORY"),
+        *("HELD", "MEMORY", "EXIT", "CODE", "OOM", "KILLED", "MESSAGE"),
     ]
     name, phase, node, ready, cpu, memory, _, reason, address, score = row.split()
     assert (name, phase, ready, cpu, memory, reason) == ("box", "Running", "True", "1", "1Gi", "PodReady")
