@@ -11,7 +11,7 @@ items:
     annotations: &annotations {sandberth.dev/requires-active-deadline-field: "true"}
   spec: &agent
     image: my-agent:1.0  # it needs sh, base64, git and the agent, and a git checkout as its working folder
-    args:  # the agent's command line, for a shell
+    args:  # the agent's command line, for a shell; Kubernetes first expands $(NAME), and turns $$ into $
     - >-
       my-agent "Fix the failing tests"
     resources: {cpu: 1, memory: 1Gi}
