@@ -32,7 +32,6 @@ class Link:
     answered: int = 0  # The number of the last change that it has put in force.
     busy: list[str] | None = None  # Once it is stopping, the Sandboxes that are still connected to it.
     has_reported_crash: bool = False
-    takes_pages: bool = False
     is_inherited: bool = False  # It has not dialled, and is expected only because a peer has named it.
     lost_at_s: float = inf  # Set once it is disconnected.
 
