@@ -119,7 +119,7 @@ def copy_files(
 ) -> None:
     """Copy a file or folder to or from a Sandbox.
 
-    The image needs sh and tar.
+    The image needs sh, and also tar unless you upload a single file.
 
     The copy goes into a destination that is a folder. FOLDER/. copies only the contents.
 
