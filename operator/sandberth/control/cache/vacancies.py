@@ -69,7 +69,7 @@ class Vacancies:
         if age_seconds < _MIN_AGE_SECONDS:
             return
         uid = f"successor of {pod.uid}"
-        state.ledger.pod_observed(replace(allocation_of(pod), pod_uid=uid, by_extender=False))
+        state.ledger.pod_observed(replace(allocation_of(pod), pod_uid=uid, by_extender=False, is_vacancy=True))
         self._deadlines_s.setdefault(place, {})[uid] = state.now_s() + min(age_seconds, _MAX_KEEP_SECONDS)
 
     def _free(self, place: _Place, uid: str) -> None:

@@ -63,8 +63,8 @@ class PreemptionPlan:
         self._order: list[str] = []  # The UIDs of all nodes, sorted by `_rank` on first use.
         # Copies of nodes, by UID, as they will be after the planned preemptions and placements.
         self._planned: dict[str, Node] = {}
-        # Copies of each node without its preemptible warm Pods, by node UID and then by the preemptor's priority.
-        self._cleared: dict[str, dict[float, Node]] = {}
+        # Copies of each node without its preemptible warm Pods, by node UID and then by the kind of preemptor.
+        self._cleared: dict[str, dict[tuple[float, bool], Node]] = {}
 
     def add(self, demand: Demand) -> bool:
         """Plan room for waiting Sandboxes or Pods, in free capacity first. Return whether any of them gets a node."""
@@ -145,10 +145,13 @@ class PreemptionPlan:
 
     def _without_warm(self, node: Node, demand: Demand) -> Node:
         cleared = self._cleared.setdefault(node.facts.uid, {})
-        if demand.priority not in cleared:
+        preemptor = (demand.priority, demand.by_scheduler)
+        if preemptor not in cleared:
             staying = (each for each in node.account.allocations.values() if not self._gives_way(each, demand))
-            cleared[demand.priority] = node.with_only(staying)
-        return cleared[demand.priority]
+            if demand.by_scheduler:  # The waiting Pod may be the very successor that room is kept for.
+                staying = (each for each in staying if not each.is_vacancy)
+            cleared[preemptor] = node.with_only(staying)
+        return cleared[preemptor]
 
     def _gives_way(self, allocation: Allocation, demand: Demand) -> bool:
         uid = allocation.pod_uid

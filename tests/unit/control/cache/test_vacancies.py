@@ -10,12 +10,23 @@ from tests.support.virtualcluster import a_spec, virtual_cluster
 from tests.support.virtualtime import in_virtual_time
 
 DAEMON = {"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "logs", "uid": "logs", "controller": True}
+UNSCHEDULABLE = {
+    "type": "PodScheduled",
+    "status": "False",
+    "reason": "Unschedulable",
+    "message": "0/1 nodes are available: 1 Insufficient memory.",
+}
 
 
 def add_pod(cluster, name, namespace="logs", owners=(DAEMON,), *, memory="8Gi", node="a"):
     metadata = {"name": name, "namespace": namespace, "ownerReferences": list(owners)}
-    spec = {"nodeName": node, "containers": [{"name": "main", "resources": {"requests": {"memory": memory}}}]}
-    cluster.api.store(pod_path(namespace, name), {"metadata": metadata, "spec": spec, "status": {"phase": "Pending"}})
+    spec = {"containers": [{"name": "main", "resources": {"requests": {"memory": memory}}}]}
+    status = {"phase": "Pending"}
+    if node is None:
+        status["conditions"] = [UNSCHEDULABLE]
+    else:
+        spec["nodeName"] = node
+    cluster.api.store(pod_path(namespace, name), {"metadata": metadata, "spec": spec, "status": status})
 
 
 def held_gib(cluster):
@@ -141,3 +152,41 @@ async def test_sandbox_in_the_operators_namespace_frees_its_room_at_once():
         await asyncio.sleep(2)
 
         assert held_gib(cluster) == 0
+
+
+@pytest.mark.parametrize("sandboxes", [0, 13])
+@in_virtual_time
+async def test_larger_successor_gets_the_kept_room_and_only_one_warm_pod_gives_way(sandboxes):
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a", memory="16Gi")
+        add_pod(cluster, "logs-first", memory="2Gi")
+        await asyncio.sleep(1)
+        for number in range(sandboxes):
+            cluster.submit("team", f"box-{number}", a_spec(memory="1Gi"))
+        await asyncio.sleep(5)
+        cluster.add_pool("warm", a_spec(memory="1Gi"), 14 - sandboxes)
+        await asyncio.sleep(100)
+
+        cluster.api.remove(pod_path("logs", "logs-first"))
+        add_pod(cluster, "logs-second", memory="3Gi", node=None)
+        await asyncio.sleep(10)
+
+        assert len([pod for pod in cluster.pods_on("a") if pod.namespace != "logs"]) == 13
+
+
+@in_virtual_time
+async def test_room_that_is_kept_after_a_surge_does_not_make_a_sandbox_seem_too_large():
+    async with virtual_cluster() as cluster:
+        cluster.add_node("a", memory="16Gi")
+        add_pod(cluster, "logs-first", memory="1Gi")
+        await asyncio.sleep(100)
+        add_pod(cluster, "logs-second", memory="1Gi")
+        await asyncio.sleep(5)
+
+        cluster.api.remove(pod_path("logs", "logs-first"))
+        await asyncio.sleep(1)
+        cluster.submit("team", "box", a_spec(memory="14500Mi"))
+        await asyncio.sleep(2)
+
+        assert "InsufficientMemory" in cluster.message_of("team", "box")
+        assert "even when empty" not in cluster.message_of("team", "box")
