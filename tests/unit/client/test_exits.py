@@ -136,10 +136,25 @@ async def test_wait_exit_raises_for_a_pod_past_its_deadline_unless_its_program_h
     assert await wait_for_exit_in(a_finished_sandbox(exitCode=0), pod) == Exit(0, "Completed", "")
 
 
+def a_pod_with_a_limit_of_5_s(*, ran_seconds):
+    """Its kubelet has reported the exit code 143, but not yet the final phase."""
+    pod = an_ended_pod(143, "Error", "Running")
+    pod["spec"]["activeDeadlineSeconds"] = 5
+    pod["status"]["startTime"] = "2030-01-01T00:00:00Z"
+    pod["status"]["containerStatuses"][0]["state"]["terminated"]["finishedAt"] = f"2030-01-01T00:00:0{ran_seconds}Z"
+    return pod
+
+
+@in_virtual_time
+async def test_wait_exit_returns_an_exit_within_the_time_limit_before_a_ttl_of_0_deletes_the_pod():
+    assert await wait_for_exit_in(a_finished_sandbox(), a_pod_with_a_limit_of_5_s(ran_seconds=4)) == Exit(
+        143, "Error", ""
+    )
+
+
 @in_virtual_time
 async def test_wait_exit_raises_if_the_kubelet_reports_the_exit_before_the_deadline_that_caused_it():
-    stopped, reported = an_ended_pod(143, "Error", "Running"), an_ended_pod(143, "Error")
-    stopped["spec"]["activeDeadlineSeconds"] = 5
+    stopped, reported = a_pod_with_a_limit_of_5_s(ran_seconds=5), an_ended_pod(143, "Error")
     reported["status"]["reason"] = "DeadlineExceeded"
 
     with pytest.raises(SandboxFailed, match="DeadlineExceeded"):
