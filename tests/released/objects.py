@@ -21,6 +21,7 @@ from sandberth.kube.resources.sandbox import GatewayStatus
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support import gateway
+from tests.integration.support.containers import ended, set_pod_status
 from tests.integration.support.harness import Objects, operator_program, reporter_program, wait_for
 from tests.integration.support.kubelets import kubelets
 from tests.integration.support.node_group import a_sized_template, condition
@@ -193,6 +194,21 @@ def add_allowed_hosts(objects):
         wait_for(lambda: "interruption" in sandboxes.status("claimed").get("gateway", {}))
 
 
+def add_time_limits_and_results(objects):
+    """Add two Sandboxes with a time limit. One runs, and the other was killed for memory."""
+    sandboxes = a_home(objects, "results")
+    guard = {names.REQUIRES_ACTIVE_DEADLINE_ANNOTATION: "true"}
+    fields = {"placement": on(NODE), "activeDeadlineSeconds": 3600}
+    sandboxes.apply("timed", annotations=guard, **fields)
+    sandboxes.apply("killed", annotations=guard | HELD_PENDING, **fields)
+    container = wait_for(lambda: sandboxes.pod("killed"))["spec"]["containers"][0]["name"]
+    set_pod_status(sandboxes, "Failed", ended(137, "OOMKilled", container), name="killed")
+    sandboxes.has_phase("Running", "timed")
+    status = sandboxes.has_phase("Failed", "killed")
+    assert (status["exitCode"], status["oomKilled"]) == (137, True)
+    return sandboxes
+
+
 def add_failing_node(cluster, objects):
     """Add two Sandboxes that could not start on FAILING_NODE, which is therefore closed to their namespace."""
     placement = {"nodeSelector": {"zone": "a"}, "preferredNode": FAILING_NODE}
@@ -333,8 +349,9 @@ def record(file):
             add_fractional_cpu(objects)
             add_min_cpu(objects)
             add_allowed_hosts(objects)
+            add_time_limits_and_results(objects)
             reporter.process.send_signal(signal.SIGUSR1)
-            node_is_seen_as(objects, sandboxes=22, unconfirmed=0)
+            node_is_seen_as(objects, sandboxes=23, unconfirmed=0)
             node_is_seen_as(objects, BUSY_NODE, sandboxes=2, unconfirmed=0)
             reporter.kill()
             saturate_busy_node(objects)
