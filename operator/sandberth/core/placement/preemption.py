@@ -65,6 +65,7 @@ class PreemptionPlan:
         self._planned: dict[str, Node] = {}
         # Copies of each node without its preemptible warm Pods, by node UID and then by the kind of preemptor.
         self._cleared: dict[str, dict[tuple[float, bool], Node]] = {}
+        self._scheduler_views: dict[str, Node] = {}  # By UID.
 
     def add(self, demand: Demand) -> bool:
         """Plan room for waiting Sandboxes or Pods, in free capacity first. Return whether any of them gets a node."""
@@ -94,6 +95,8 @@ class PreemptionPlan:
     def _assign(self, uid: str, demand: Demand, *, may_evict: bool) -> bool:
         """Plan one of a demand's Sandboxes or Pods onto a node, and return whether it fits there."""
         node = self._planned.get(uid) or self._fleet.nodes[uid]
+        if demand.by_scheduler:
+            node = self._scheduler_view(node)
         if self._fits(node, demand):
             if uid not in self._planned:
                 node = node.with_only(node.account.allocations.values())  # The real account must not change.
@@ -104,8 +107,18 @@ class PreemptionPlan:
         node.assume(self._new_allocation(node, demand))
         self._planned[uid] = node
         self._cleared.pop(uid, None)
+        self._scheduler_views.pop(uid, None)
         self.kept.add(uid)
         return True
+
+    def _scheduler_view(self, node: Node) -> Node:
+        """Return a node without its kept room, because the waiting Pod may be the successor that it is kept for."""
+        uid = node.facts.uid
+        if uid not in self._scheduler_views:
+            pods = [each for each in node.account.allocations.values() if not each.is_vacancy]
+            has_vacancies = len(pods) < len(node.account.allocations)
+            self._scheduler_views[uid] = node.with_only(pods) if has_vacancies else node
+        return self._scheduler_views[uid]
 
     def _new_allocation(self, node: Node, demand: Demand) -> Allocation:
         overcommit_percent = node.overcommit_percent(self._parameters.overcommit_percent)
@@ -148,8 +161,6 @@ class PreemptionPlan:
         preemptor = (demand.priority, demand.by_scheduler)
         if preemptor not in cleared:
             staying = (each for each in node.account.allocations.values() if not self._gives_way(each, demand))
-            if demand.by_scheduler:  # The waiting Pod may be the very successor that room is kept for.
-                staying = (each for each in staying if not each.is_vacancy)
             cleared[preemptor] = node.with_only(staying)
         return cleared[preemptor]
 

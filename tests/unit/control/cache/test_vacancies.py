@@ -169,8 +169,10 @@ async def test_larger_successor_gets_the_kept_room_and_only_one_warm_pod_gives_w
 
         cluster.api.remove(pod_path("logs", "logs-first"))
         add_pod(cluster, "logs-second", memory="3Gi", node=None)
-        await asyncio.sleep(10)
+        created = cluster.api.pods_created
+        await asyncio.sleep(20)
 
+        assert cluster.api.pods_created == created
         assert len([pod for pod in cluster.pods_on("a") if pod.namespace != "logs"]) == 13
 
 
