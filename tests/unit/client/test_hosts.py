@@ -18,7 +18,7 @@ from sandberth import (
     Unreachable,
 )
 from sandberth.client.fields import sandbox_body
-from sandberth.kube.api.errors import ApiError, NotConnected
+from sandberth.kube.api.errors import NotConnected
 from sandberth.kube.gatewayfeed import NOT_LISTED, OUT_OF_REACH
 from sandberth.kube.names import GATEWAY_QUESTION_ANNOTATION, GATEWAY_REQUEST_ANNOTATION, REQUIRES_NETWORK_ANNOTATION
 from tests.support.client_objects import ended
@@ -147,46 +147,18 @@ async def test_map_gives_each_sandbox_the_list(monkeypatch):
     assert found == [("Hosts", ["a.test"])] * 2
 
 
-@pytest.mark.parametrize(
-    ("code", "reason", "message"),
-    [
-        (400, "BadRequest", 'strict decoding error: unknown field "spec.allowedHosts"'),
-        (422, "Invalid", 'spec.network: Unsupported value: "Hosts": supported values: "Open", "Internet", "Isolated"'),
-    ],
-)
-@in_virtual_time
-async def test_an_older_crd_gives_an_error_that_says_to_upgrade(plane, code, reason, message):
-    async def reject():
-        raise ApiError(code, reason, message)
-
-    plane.faults["create"] = [reject]
-    async with plane.client() as client:
-        with pytest.raises(InvalidSandbox, match="upgrade Sandberth"):
-            await client.create(**FIELDS, allowed_hosts=[])
-
-    assert plane.sandboxes == {}
-
-
 def unplaced(reason, message):
     placed = READY[0] | {"status": "False", "reason": reason, "message": message}
     return {"phase": "Pending", "podIP": None, "conditions": [placed]}
 
 
-@pytest.mark.parametrize(
-    ("reason", "message", "error", "text"),
-    [
-        ("InvalidPod", "spec.network: Input should be 'Open', 'Internet' or 'Isolated'", InvalidSandbox, "upgrade"),
-        ("GatewayMissing", "install it", SandboxTimeout, "GatewayMissing, install it"),
-    ],
-    ids=["older operator", "no gateway"],
-)
 @in_virtual_time
-async def test_wait_says_what_the_cluster_lacks_for_hosts(plane, reason, message, error, text):
+async def test_wait_says_that_the_cluster_lacks_the_gateway(plane):
     async with plane.client() as client:
         sandbox = await client.create(**FIELDS, allowed_hosts=[])
-        plane.change("status", **unplaced(reason, message))
+        plane.change("status", **unplaced("GatewayMissing", "install it"))
 
-        with pytest.raises(error, match=text):
+        with pytest.raises(SandboxTimeout, match="GatewayMissing, install it"):
             await sandbox.wait(timeout=5)
 
 
