@@ -2,19 +2,15 @@
 
 import inspect
 import re
-from argparse import ArgumentParser
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from enum import Enum, StrEnum
 from typing import Any
-from unittest import mock
 
 import typer
 
 from hack.generate.tables import table
 from sandberth.cli.commands import build_app
-from sandberth.gateway import options
 
 EXAMPLE = re.compile(r"^Example: (.*)$", re.MULTILINE)
 HEADER = ("option", "default", "meaning")
@@ -29,23 +25,6 @@ def commands() -> str:
     parts = ["## Shared options", "A command's usage line names those that it takes.", table(HEADER, shared)]
     parts += [part for path, command in everything for part in _section(path, command, shared)]
     return "\n\n".join(parts)
-
-
-def gateway_options() -> str:
-    """Return the table of the gateway's options."""
-    # The gateway builds its parser and uses it in one function, so stop that at the parser's first use.
-    with (
-        mock.patch.object(ArgumentParser, "parse_args", autospec=True, side_effect=SystemExit) as parse_args,
-        suppress(SystemExit),
-    ):
-        options.parse()
-    rows = []
-    for action in parse_args.call_args.args[0]._actions[1:]:  # noqa: SLF001  # The first is --help.
-        default = f"`{action.default}`" if action.default else "off" if action.default is False else ""
-        repeats = "; repeatable" if "Append" in type(action).__name__ else ""
-        name = f"`{action.option_strings[0]}`"
-        rows.append((name, "required" if action.required else default, action.help + repeats))
-    return table(HEADER, rows)
 
 
 def _shared_rows(everything: Iterable[Any]) -> list[Row]:

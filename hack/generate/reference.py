@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 from hack.generate.blocking import TARGET, blocking_client
-from hack.generate.commands import commands, gateway_options
+from hack.generate.commands import commands
 from hack.generate.conditions import reasons
 from hack.generate.flags import flag_files, flags
 from hack.generate.poolschema import POOL_CRD, pool_crd
@@ -19,7 +19,6 @@ from hack.generate.values import values
 ROOT = Path(__file__).parents[2]
 PARTS: Mapping[str, Callable[[], str]] = {
     "commands": commands,
-    "gateway": gateway_options,
     "flags": flags,
     "sandbox": lambda: resource(ROOT / "crds/sandboxes.sandberth.dev.yaml"),
     "nodecapacity": lambda: resource(ROOT / "crds/nodecapacities.sandberth.dev.yaml"),

@@ -1,3 +1,6 @@
+import re
+from pathlib import Path
+
 import pytest
 
 from sandberth.gateway import options
@@ -31,3 +34,13 @@ def test_blocked_ranges_are_written_as_for_the_operator(text, count, tmp_path):
     parsed = options.parse([*VALID, f"--marker={tmp_path / 'marker'}", f"--blocked-ranges={text}"])
 
     assert len(parsed.blocked_ranges) == count
+
+
+def test_reference_lists_every_option(capsys):
+    with pytest.raises(SystemExit):
+        options.parse(["--help"])
+    page = (Path(__file__).parents[3] / "docs/reference/commands.md").read_text()
+
+    listed = re.findall(r"^\| `(--[a-z-]+)`", page.partition("\n## The gateway\n")[2], re.MULTILINE)
+
+    assert set(listed) == set(re.findall(r"--[a-z-]+", capsys.readouterr().out)) - {"--help"}
