@@ -5,6 +5,7 @@ The plan works on copies of the accounts, so two demands never count on the same
 
 from collections.abc import Callable, Container
 from dataclasses import dataclass, replace
+from itertools import count
 from math import inf
 
 from sandberth.core.accounting.allocation import Allocation
@@ -60,6 +61,7 @@ class PreemptionPlan:
         self._priority_of = priority_of
         self._fleet = fleet
         self._now_s = now_s
+        self._numbers = count()
         self._order: list[str] = []  # The UIDs of all nodes, sorted by `_rank` on first use.
         # Copies of nodes, by UID, as they will be after the planned preemptions and placements.
         self._planned: dict[str, Node] = {}
@@ -123,7 +125,7 @@ class PreemptionPlan:
     def _new_allocation(self, node: Node, demand: Demand) -> Allocation:
         overcommit_percent = node.overcommit_percent(self._parameters.overcommit_percent)
         requests = demand.requirements.requests_at(overcommit_percent)
-        key = f"demand {len(self.victims)} {len(node.account.allocations)}"  # It only has to be unique on this node.
+        key = f"demand {next(self._numbers)}"
         attempt_id = None if demand.by_scheduler else key
         return Allocation(
             key,

@@ -1,6 +1,7 @@
 """Tests how warm Pods count in the ledger and the score, and when they are preempted."""
 
 from collections import Counter
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -180,3 +181,15 @@ def test_metrics_of_a_standby_count_unreported_pods_without_changing_its_ledger(
 
     assert value_of(as_standby, "sandberth_node_accounted_cpu_cores", node="a") == 2
     assert fleet.by_name("a").account.optimistic.delta.cpu_millicores == 0
+
+
+def test_demands_of_both_kinds_never_count_on_the_same_capacity_beside_kept_room():
+    fleet = fleet_with(a=7)
+    fleet.ledger.pod_observed(replace(a_pod(None, pod_uid="kept", node_name="a"), is_vacancy=True))
+    plan = PreemptionPlan(fleet, EXACT, now_s=NOW_S)
+
+    assert plan.add(Demand(some_requirements(memory_bytes=2 * GIB)))
+    for gibibytes in (1, 2):
+        assert plan.add(Demand(some_requirements(memory_bytes=gibibytes * GIB), by_scheduler=True))
+
+    assert len(plan.victims) == 4
